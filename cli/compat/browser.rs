@@ -45,7 +45,7 @@ liveness within=1ms
 ";
 
 #[derive(serde::Deserialize)]
-struct Seen {
+struct SelfTestResult {
     even: Counts,
     linear: Counts,
     measured: std::collections::BTreeMap<String, f64>,
@@ -61,7 +61,7 @@ fn draw(text: &str) -> Diagram {
 fn browser_draws_all_events() {
     for (text, least) in [(BUSY, 5_000), (BROKEN, 50)] {
         let diagram = draw(text);
-        let seen = look(&html(&diagram));
+        let seen = run_self_test(&html(&diagram));
         assert!(diagram.size() >= least, "{} events", diagram.size());
         assert_eq!(seen.events, diagram.size());
         assert_eq!(seen.even, diagram.counts(), "with idle time shortened");
@@ -73,7 +73,7 @@ fn browser_draws_all_events() {
 fn timed_handlers_of_a_large_page_are_quick() {
     let page = html(&draw(BUSY));
     let is_quick = |_| {
-        let measured = look(&page).measured;
+        let measured = run_self_test(&page).measured;
         println!("medians in ms: {measured:?}");
         ["zoom", "filter", "search", "pan", "point"].iter().all(|handler| measured[*handler] < HANDLER_MAX)
     };
@@ -82,7 +82,7 @@ fn timed_handlers_of_a_large_page_are_quick() {
 }
 
 /// Runs the page's self-test in the browser and returns its results.
-fn look(page: &str) -> Seen {
+fn run_self_test(page: &str) -> SelfTestResult {
     let browser = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
     let browser = browser.expect("Chromium is missing. To install the tools of these tests: cli/compat/install");
     let folder = tempfile::tempdir().expect("a folder can be made");

@@ -142,7 +142,7 @@ fn shell(cluster: &Cluster, line: &str) -> Command {
 }
 
 #[test]
-fn the_import_on_the_page_about_kubernetes_is_real() {
+fn kubernetes_page_import_works() {
     let to = cluster();
     let etcd = Etcd::start_with_tls(own_address(), to.root.path());
     etcd.ask(&["put", "/registry/a", "1"]);
@@ -197,7 +197,7 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
-    // Another way back must not add the whole revision again. After a restore, that would soon exceed 2^53.
+    // A second export must not add the whole revision again. After a restore, that would soon exceed 2^53.
     let again: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
     assert!(again["bump_revision"].as_u64().unwrap() < last / 100, "{again}");
 }

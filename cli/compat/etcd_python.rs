@@ -39,7 +39,7 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     directory();
-    // One above the port that a test of loopback names has.
+    // The port after the one that the test of loopback names uses.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_as(1, |addresses| {
         let own = addresses[0];

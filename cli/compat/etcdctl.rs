@@ -1,4 +1,4 @@
-//! Clients of etcd at a cluster of Ios, with etcd's own command line program.
+//! Runs `etcdctl` against a cluster of Ios.
 
 use crate::{
     fixture::{
@@ -131,7 +131,7 @@ fn etcdctl_transfers_leadership() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let target = (leader + 1) % 3;
-    // The id of a member is its number and one, in hexadecimal.
+    // The id of a member is its number plus one, in hexadecimal.
     let moved = printed(etcdctl(&cluster, &[0, 1, 2], &["move-leader", &(target + 1).to_string()]), "");
     assert!(moved.contains("Leadership transferred"), "{moved}");
     eventually("the target leads", || cluster.leader() == target);
@@ -142,7 +142,7 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    // The client is connected to the leader, and has to go elsewhere when that dies.
+    // The client is connected to the leader, and has to fail over when the leader dies.
     let mut watch = etcdctl(&cluster, &[leader, others[0]], &["watch", "k", "--rev", "2"]).spawn().unwrap();
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let _watch = Process(watch);
@@ -161,7 +161,7 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
     for line in lines.map(Result::unwrap) {
         // An event is three lines: what happened, the key, and the value.
         let Ok(number) = line.parse::<i32>() else { continue };
-        // A put without an answer is repeated, and then there are two of them.
+        // A put without an answer is retried, so it may occur twice.
         assert!(number == last || number == last + 1, "{number} after {last}");
         last = number;
         if number == 39 {
@@ -223,21 +223,21 @@ fn clients_with_a_certificate_use_tls() {
     let refused = ask(&[], "get a");
     assert!(refused.contains("rror"), "without a certificate: {refused}");
 
-    // A client without TLS is turned away, and harms nobody.
+    // A client without TLS is rejected, and does not affect others.
     let mut plain = connect(cluster.etcd_address(0));
     plain.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     let mut answer = Vec::new();
     let _ = plain.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
     assert_eq!(ask(&mine, "get a --print-value-only"), "1\n");
-    // Commands of Ios come by another port.
+    // Commands of Ios use another port.
     cluster.ios(&["health"]);
 }
 
 #[test]
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let mut cluster = Cluster::start(3, "");
-    // The leader does not know at once that it is alone.
+    // The leader notices the lost quorum only after a timeout.
     let left = cluster.leader();
     let lease = cluster.ios(&["lease", "grant", "600s"]);
     cluster.ios(&["put", "a", "kept"]);

@@ -69,7 +69,7 @@ impl SmallDisk {
 }
 
 #[test]
-fn the_advice_about_a_full_disk_ends_with_a_healthy_cluster() {
+fn doctor_advice_heals_a_full_disk() {
     // Declared first, so that it is dropped after the member that uses it.
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);

@@ -29,7 +29,7 @@ fn steps() -> Vec<(&'static str, String)> {
 }
 
 #[test]
-fn transcript_of_the_prototype_page_is_real() {
+fn prototype_page_transcript_matches() {
     let root = tempfile::tempdir().unwrap();
     let address = own_address().to_string();
     fs::write(root.path().join("workload.conf"), blocks("ini").concat()).unwrap();

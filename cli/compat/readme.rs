@@ -14,7 +14,7 @@ const README: &str = include_str!("../../README.md");
 
 /// Runs the transcript with the process id and ports of this test's cluster in place of those in the README.
 #[test]
-fn the_transcript_of_the_readme_is_real() {
+fn readme_transcript_matches() {
     tool("curl");
     let start = lines(README, "sh").into_iter().find_map(|line| line.strip_prefix("cargo run --release -- dev "));
     let dev = Dev::start(&start.expect("the README starts a cluster").split_whitespace().collect::<Vec<_>>());

@@ -1,9 +1,9 @@
-//! Members whose system calls fail, are slow or lie, by `strace` and `faketime`.
+//! Members with failing or slow system calls or a wrong clock, injected by `strace` and `faketime`.
 
 use crate::{
     fixture::{
         Cluster, Process, clean,
-        doctor::{SLOW_ELECTIONS, ask, findings, phase_at_fault},
+        doctor::{SLOW_ELECTIONS, ask, findings, slowest_phase},
         eventually,
         http::get,
     },
@@ -97,11 +97,11 @@ fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
     let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
     cluster.leader();
     cluster.ios(&["put", "a", "0"]);
-    assert_eq!(phase_at_fault(&cluster, 0), None);
+    assert_eq!(slowest_phase(&cluster, 0), None);
     let disk = SlowDisk::under(cluster.pid(0));
     eventually("a slow request is blamed on the disk", || {
         cluster.ios(&["put", "a", "1"]);
-        phase_at_fault(&cluster, 0).as_deref() == Some("sync")
+        slowest_phase(&cluster, 0).as_deref() == Some("sync")
     });
     let slow = |one: &Value| one["what"].as_str().unwrap().contains("its disk is slow: one sync of a hundred takes");
     eventually("the doctor finds the disk slow", || {

@@ -1,4 +1,4 @@
-//! Certificates as `openssl` makes them, at a real member: their kinds, their renewal, and what the log says.
+//! Certificates made by `openssl` at a real member: their kinds, their renewal, and the log messages.
 
 use crate::{
     fixture::{Cluster, IOS, assert_success, eventually, http::get, shell},
@@ -122,7 +122,7 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 #[test]
 fn invalid_certificates_are_refused() {
     let mut member = Member::prepare();
-    // Another authority with the name of the trusted one, and a certificate that is trusted but is no authority.
+    // Another authority with the name of the trusted one, and a certificate that is trusted but is not an authority.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
     member.issue_version_1("forged", "false", 30);
     member.issue_version_1("by-a-client", "good", 30);

@@ -9,7 +9,7 @@ use std::{
 };
 
 pub const INSTALL: &str = "To install the tools of these tests: cli/compat/install";
-/// Has the tools that are no packages of the system.
+/// The directory of the tools that are not system packages.
 const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
 
 /// The value of `PATH` for tools.

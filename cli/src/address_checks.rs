@@ -1,4 +1,4 @@
-//! Tries the addresses of members before a command accepts them.
+//! Validates member addresses before a command accepts them.
 
 use crate::{config::ClusterFile, output::notice};
 use iosdb_client::driver::{AskError, WRONG_PORT, ask};
@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-/// Longest wait for a name server, and for the answer at an address.
+/// Timeout for name resolution, and for probing an address.
 const TIMEOUT: Span = Span::secs(2);
 
 fn resolve(address: &str) -> io::Result<IpAddr> {
@@ -23,23 +23,24 @@ fn resolve(address: &str) -> io::Result<IpAddr> {
 /// The members whose peer address belongs to this machine.
 pub fn members_here(file: &ClusterFile) -> Vec<NodeId> {
     // Only an address of this machine can be bound.
-    let is_here = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
+    let is_local = |peer: &str| resolve(peer).is_ok_and(|ip| UdpSocket::bind((ip, 0)).is_ok());
     std::thread::scope(|scope| {
-        let lookups: Vec<_> = file.members.iter().map(|it| (it.id, scope.spawn(|| is_here(&it.peer)))).collect();
-        lookups.into_iter().filter_map(|(id, is_here)| is_here.join().ok()?.then_some(id)).collect()
+        let lookups: Vec<_> = file.members.iter().map(|it| (it.id, scope.spawn(|| is_local(&it.peer)))).collect();
+        lookups.into_iter().filter_map(|(id, is_local)| is_local.join().ok()?.then_some(id)).collect()
     })
 }
 
-/// Warns if a directory was formatted on the machine of another member. That is no error: it may be copied later.
+/// Warns if a directory was formatted on the machine of another member. This is only a warning, because the directory
+/// may be copied later.
 pub fn warn_of_other_machine(file: &ClusterFile, id: NodeId) {
     if file.members.len() > 1
-        && let [here] = members_here(file)[..]
-        && here != id
+        && let [local] = members_here(file)[..]
+        && local != id
     {
         notice(format_args!(
-            "warning: this machine has the address of {here}, not that of {id}. If it is to run {here}, delete the new \
-             directory, and use --id {}",
-            here.0
+            "warning: this machine has the address of {local}, not that of {id}. If it is to run {local}, delete the \
+             new directory, and use --id {}",
+            local.0
         ));
     }
 }
@@ -70,7 +71,7 @@ impl Port {
     }
 }
 
-/// Tries every address that a change brings into the cluster. The error says why one cannot work.
+/// Probes every address that a change introduces. The error explains why an address is unusable.
 pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
@@ -93,7 +94,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     if ip.is_unspecified() {
         return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
     }
-    // Clients of etcd may run beside each member. A name may stand for a loopback address on this machine only.
+    // etcd clients may be colocated with each member. A host name may resolve to loopback on this machine only.
     if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
         return Ok(());
     }
@@ -108,11 +109,11 @@ fn is_loopback_everywhere(address: &str) -> bool {
     matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
 }
 
-/// A member that moves listens at its new address only after its restart. So a closed port is fine for it.
+/// A moved member listens at its new address only after a restart, so a closed port is acceptable.
 fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
     let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
     match ask(address, &ClientRequest::new(0, Body::Members), TIMEOUT) {
-        Ok(ClientResponse::Members { cluster: Some(its), .. }) if cluster.is_some_and(|ours| ours != its.id) => {
+        Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
             Err("a member of another cluster answers there".to_owned())
         }
         Ok(ClientResponse::Members { node, .. }) if node != id || port == Port::Peer => {

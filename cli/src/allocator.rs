@@ -5,8 +5,8 @@
 //! hands it out again. With 256 clients this took 5 % of the members' processor time. On virtual machines whose host
 //! provides memory on demand, a single page can take milliseconds, and no client gets an answer meanwhile.
 //!
-//! mimalloc looks at the time only when it is at work. So an idle member would keep its free memory for ever, such as
-//! that of a compacted history, and a thread has to ask for its return.
+//! mimalloc checks the delay only during allocator calls. An idle member would therefore keep free memory forever, for
+//! example after a compaction, so a background thread triggers the purge.
 
 #![expect(unsafe_code, reason = "the allocator is controlled by functions in C")]
 
@@ -20,13 +20,13 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PURGE_DELAY: mi_option_t = 15;
 
 /// Milliseconds. Under full load snapshots follow each other several times faster.
-const KEEP_FREE_MS: c_long = 10_000;
-const RETURN_EVERY: Duration = Duration::from_secs(1);
+const PURGE_DELAY_MS: c_long = 10_000;
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps freed memory for [`KEEP_FREE_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
+/// Keeps freed memory for [`PURGE_DELAY_MS`]. The environment variable `MIMALLOC_PURGE_DELAY` takes precedence.
 pub fn keep_free_memory() {
     // SAFETY: the call stores a number, and every delay is valid.
-    unsafe { mi_option_set_default(PURGE_DELAY, KEEP_FREE_MS) };
+    unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
 }
 
 /// Returns memory of all threads to the system once it has been free for long enough. Never ends.
@@ -36,7 +36,7 @@ pub fn return_free_memory() {
     unsafe { mi_thread_init() };
     loop {
         #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
-        std::thread::sleep(RETURN_EVERY);
+        std::thread::sleep(PURGE_INTERVAL);
         // SAFETY: any thread may call it, and it touches only free memory.
         unsafe { mi_collect(false) };
     }
@@ -48,11 +48,11 @@ mod tests {
     use libmimalloc_sys::mi_option_get;
 
     #[test]
-    fn the_option_of_the_allocator_is_the_right_one() {
+    fn purge_delay_constant_matches_mimalloc() {
         // SAFETY: the call reads a number.
         let get = || unsafe { mi_option_get(PURGE_DELAY) };
         assert_eq!(get(), 1000, "no other option begins with this");
         keep_free_memory();
-        assert_eq!(get(), KEEP_FREE_MS);
+        assert_eq!(get(), PURGE_DELAY_MS);
     }
 }

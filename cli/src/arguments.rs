@@ -19,7 +19,7 @@ use crate::{
 };
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind, parser::ValueSource};
 use clap_complete::Shell;
-use iosdb_core::{NodeId, Span, nearest};
+use iosdb_core::{NodeId, Span, closest_name};
 use std::{ffi::OsString, path::PathBuf};
 
 const EXAMPLES: &str = "\
@@ -85,10 +85,10 @@ impl Arguments {
         })
     }
 
-    /// Parses a line whose first word is the program. `variables` are the names of ours in the environment.
+    /// Parses a line whose first word is the program. `variables` are the names of the `IOS_` environment variables.
     pub fn parse_from(line: &[OsString], variables: &[String]) -> Result<Self, clap::Error> {
         let mut command = Self::command().mut_args(without_empty_variable);
-        if let Some(why) = misspelt(variables, &command) {
+        if let Some(why) = misspelt_variable(variables, &command) {
             return Err(command.error(ErrorKind::UnknownArgument, why));
         }
         let line = &spellings::translate(&command, line)
@@ -117,7 +117,7 @@ impl Arguments {
 }
 
 /// The last format on the command line, by `--output` or `--json`. `clap` does not report the order of options before
-/// and after a subcommand, so this searches the words. Before `--`, every word that begins like an option is one.
+/// and after a subcommand, so this searches the words. Before `--`, every word with an option's prefix is that option.
 fn named_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let is_named = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_named("output"));
@@ -130,7 +130,7 @@ fn named_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
 
 /// An error for the first variable whose name is almost that of an option's variable. Ignoring a misspelt
 /// `IOS_ENDPOINTS`, for example, would send the command to another cluster.
-fn misspelt(variables: &[String], command: &clap::Command) -> Option<String> {
+fn misspelt_variable(variables: &[String], command: &clap::Command) -> Option<String> {
     let of = |command: &clap::Command| {
         let names = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str()?.strip_prefix(PREFIX));
         names.map(str::to_owned).collect::<Vec<_>>()
@@ -138,7 +138,7 @@ fn misspelt(variables: &[String], command: &clap::Command) -> Option<String> {
     let known: Vec<String> = command.get_subcommands().flat_map(of).chain(of(command)).collect();
     variables.iter().find_map(|variable| {
         let name = variable.strip_prefix(PREFIX)?;
-        let near = nearest(name, known.iter().map(String::as_str)).filter(|near| *near != name)?;
+        let near = closest_name(name, known.iter().map(String::as_str)).filter(|near| *near != name)?;
         Some(format!("unknown environment variable {variable}; did you mean {PREFIX}{near}?"))
     })
 }
@@ -258,7 +258,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether `--read` applies to it.
+    /// Whether the command accepts `--read`.
     pub fn reads(&self) -> bool {
         match self {
             Command::Kv(command) => command.reads(),
@@ -266,7 +266,7 @@ impl Command {
         }
     }
 
-    /// Whether `--output` applies to it.
+    /// Whether the command accepts `--output`.
     fn has_formats(&self) -> bool {
         use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
         match self {

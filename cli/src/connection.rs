@@ -9,7 +9,7 @@ use bytes::Bytes;
 use iosdb_client::driver::{Driver, WRONG_PORT, ask};
 use iosdb_core::{
     Revision, Span,
-    client::{Ask, ClientOptions, OperationId, Outcome},
+    client::{ClientOptions, ExecutionMode, OperationId, Outcome},
     message::{Body, ClientRequest, ReadMode},
     service::Access,
 };
@@ -20,11 +20,11 @@ use std::{
     time::Duration,
 };
 
-/// Longest wait for a connection to a port of this machine.
+/// Connect timeout for a port of this machine.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
-/// Longest wait for a member to answer on a default port.
+/// Timeout for probing a member on a default port.
 const MEMBER_TIMEOUT: Span = Span::millis(250);
-/// Longest wait for the end of a session. A session that is not closed expires.
+/// Timeout for closing a session. A session that is not closed expires.
 pub const CLOSE_TIMEOUT: Span = Span::millis(200);
 
 impl From<ConfigError> for CommandError {
@@ -60,12 +60,12 @@ fn local_endpoints() -> Vec<String> {
     let all: Vec<SocketAddr> =
         (CLIENT_PORT..PEER_PORT).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
     let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
-    let there: Vec<String> = all.iter().filter(listens).map(SocketAddr::to_string).collect();
-    match there.len() {
+    let listening: Vec<String> = all.iter().filter(listens).map(SocketAddr::to_string).collect();
+    match listening.len() {
         // The member may still be starting, and the client tries until its timeout.
         0 => vec![all[0].to_string()],
-        1 => there,
-        _ => members_among(there),
+        1 => listening,
+        _ => members_among(listening),
     }
 }
 
@@ -75,30 +75,31 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
         |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT).is_ok();
     let answers: Vec<bool> = std::thread::scope(|scope| {
-        let asked: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
-        asked.into_iter().map(|answer| answer.join().expect("asking does not panic")).collect()
+        let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
+        threads.into_iter().map(|answer| answer.join().expect("asking does not panic")).collect()
     });
     let members = listening.iter().zip(answers).filter(|(_, answers)| *answers).map(|(address, _)| address.clone());
     let members: Vec<String> = members.collect();
     if members.is_empty() { listening } else { members }
 }
 
-/// Fails if each of these endpoints answers as another kind of port, because no retry helps then.
+/// Fails if none of the endpoints is a client port, because retries cannot help then.
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
-    let wrong = |endpoint: &String| {
+    let invalid = |endpoint: &String| {
         let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT);
         let error = std::io::Error::from(answer.err()?).to_string();
         error.starts_with(WRONG_PORT).then(|| format!("{endpoint} is {error}"))
     };
-    let Some(all) = endpoints.iter().map(wrong).collect::<Option<Vec<_>>>() else { return Ok(()) };
+    let Some(all) = endpoints.iter().map(invalid).collect::<Option<Vec<_>>>() else { return Ok(()) };
     let message = format!("{}. Name the `client` address of a member with --endpoints", all.join("; "));
     Err(CommandError::new(Exit::Unreachable, message))
 }
 
 /// Resolves `host:port`.
 pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
-    let wrong = |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
-    names::resolve(text).map_err(|error| wrong(error.to_string()))
+    let invalid =
+        |why: String| CommandError::new(Exit::Usage, format!("address \"{text}\": {why}; expected HOST:PORT"));
+    names::resolve(text).map_err(|error| invalid(error.to_string()))
 }
 
 /// A client with the read mode and timeout of the command line.
@@ -146,12 +147,13 @@ impl Connection {
         access: Access,
         requests: impl IntoIterator<Item = Bytes>,
     ) -> Result<Vec<Answer>, CommandError> {
-        let ask = match access {
-            Access::Write => Ask::Write,
-            Access::Read => Ask::Read(self.read),
+        let execution_mode = match access {
+            Access::Write => ExecutionMode::Write,
+            Access::Read => ExecutionMode::Read(self.read),
         };
         let deadline = self.client.now() + self.timeout;
-        let all: Vec<_> = requests.into_iter().map(|request| self.client.submit(ask, request, deadline)).collect();
+        let all: Vec<_> =
+            requests.into_iter().map(|request| self.client.submit(execution_mode, request, deadline)).collect();
         let mut outcomes = BTreeMap::new();
         all.into_iter().map(|operation| self.answer_to(operation, &mut outcomes)).collect()
     }
@@ -170,13 +172,13 @@ impl Connection {
             let has_wrong_port = self.client.connection_errors().any(|(_, error)| error.starts_with(WRONG_PORT));
             if has_wrong_port
                 && !std::mem::replace(&mut self.is_checked, true)
-                && let Err(failure) = check_ports(&self.endpoints)
+                && let Err(error) = check_ports(&self.endpoints)
             {
                 // The operation must not be sent later, when the interactive client goes on.
                 self.client = Driver::new(&self.endpoints, self.options.clone().into())
                     .map_err(|error| CommandError::system("create a client", error))?;
                 self.is_checked = false;
-                return Err(failure);
+                return Err(error);
             }
         };
         match outcome {
@@ -197,12 +199,12 @@ impl Connection {
         }
     }
 
-    fn with_connection_errors(&self, mut failure: CommandError) -> CommandError {
+    fn with_connection_errors(&self, mut error: CommandError) -> CommandError {
         // The message may name the error at an endpoint already.
-        let more = self.client.connection_errors().filter(|(address, _)| !failure.message.contains(address));
+        let more = self.client.connection_errors().filter(|(address, _)| !error.message.contains(address));
         let more: String = more.map(|(address, error)| format!("; {address}: {error}")).collect();
-        failure.message.push_str(&more);
-        failure
+        error.message.push_str(&more);
+        error
     }
 }
 

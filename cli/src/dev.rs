@@ -14,7 +14,7 @@ use crate::{
 };
 use clap::Args;
 use iosdb_core::NodeId;
-use iosdb_harness::{LocalCluster, Member, describe_exit};
+use iosdb_harness::{LocalCluster, MemberProcess, describe_exit};
 use iosdb_server::{Directory, DirectoryError, Owner};
 use rustix::process::Pid;
 use std::{
@@ -26,13 +26,13 @@ use std::{
 };
 
 /// Interval between checks for members that have ended.
-const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// From the client port of a member to its port for other members, as in the default configuration.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The offset from a member's client port to its peer port, as in the default configuration.
 const PEER_PORT_OFFSET: u16 = crate::config::PEER_PORT - crate::config::CLIENT_PORT;
-/// From the client port of a member to its HTTP port.
+/// The offset from a member's client port to its HTTP port.
 const HTTP_PORT_OFFSET: u16 = crate::config::HTTP_PORT - crate::config::CLIENT_PORT;
-/// From the client port of a member to its port for clients of etcd, if `--base-port` is given. Otherwise the members
-/// have the first free ports from the one of etcd on.
+/// The offset from a member's client port to its etcd port, if `--base-port` is given. Otherwise the members use the
+/// first free ports from 2379 on.
 const ETCD_PORT_OFFSET: u16 = 2 * PEER_PORT_OFFSET;
 
 #[derive(Args, Clone, Debug)]
@@ -48,7 +48,7 @@ pub struct Dev {
     pub data: Option<PathBuf>,
 }
 
-struct Cluster {
+struct DevCluster {
     nodes: u8,
     base_port: u16,
     /// The configuration file without its members.
@@ -59,7 +59,7 @@ struct Cluster {
     etcd_ports: Vec<u16>,
 }
 
-impl Cluster {
+impl DevCluster {
     fn of(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
         let (settings, members) = match &global.config {
             Some(path) => ClusterFile::without_members(path)?,
@@ -101,7 +101,7 @@ impl Cluster {
         self.base_port == crate::config::CLIENT_PORT
     }
 
-    /// The ports for clients of etcd.
+    /// Chooses the etcd port of each member.
     fn choose_etcd_ports(&mut self) {
         let nodes = usize::from(self.nodes);
         self.etcd_ports = match self.has_default_ports() {
@@ -136,15 +136,15 @@ fn is_free(port: &u16) -> bool {
 }
 
 pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
-    let mut cluster = Cluster::of(global, dev)?;
+    let mut cluster = DevCluster::of(global, dev)?;
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
     let program = own_path()?;
-    // Before there is anything to clean up.
+    // Signal handlers are installed before anything needs cleanup.
     let stop = signals::stop_flag()?;
     let root = match &dev.data {
         Some(data) => {
-            // Its members would refuse to start. A new directory belongs to root, and so do theirs in it.
+            // Members that run as root refuse another user's directory. A new directory is fine, because root owns it.
             if let Some(owner) = Owner::other_than_root(data).filter(|_| data.exists()) {
                 let error = DirectoryError::OtherOwner { path: data.clone(), owner };
                 let command = shell_commands::as_user(owner, &shell_commands::own_command());
@@ -157,13 +157,19 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
         None => temp_dir::create(&std::env::temp_dir(), "ios-dev")?,
     };
     let launched = LocalCluster::new(&program, &root);
-    let mut members = Members { launched, temporary: dev.data.is_none(), restart_commands: Vec::new(), crashed: None };
+    let mut members =
+        DevMembers { launched, temporary: dev.data.is_none(), restart_commands: Vec::new(), crashed: None };
     let outcome = run_in(global, &cluster, &mut members, &stop);
     members.end(&cluster);
     outcome
 }
 
-fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &AtomicBool) -> Result<Exit, CommandError> {
+fn run_in(
+    global: &Global,
+    cluster: &DevCluster,
+    members: &mut DevMembers,
+    stop: &AtomicBool,
+) -> Result<Exit, CommandError> {
     let config = members.launched.config();
     write_config(cluster, &config)?;
     for id in 0..cluster.nodes {
@@ -174,7 +180,7 @@ fn run_in(global: &Global, cluster: &Cluster, members: &mut Members, stop: &Atom
 }
 
 /// Writes `ios.toml`. If it exists, checks that it describes the same cluster, which then continues.
-fn write_config(cluster: &Cluster, path: &Path) -> Result<(), CommandError> {
+fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
     let mut text = cluster.settings.clone();
     if !text.is_empty() {
         text.push('\n');
@@ -188,13 +194,13 @@ fn write_config(cluster: &Cluster, path: &Path) -> Result<(), CommandError> {
         ));
     }
     ClusterFile::parse(&path.display().to_string(), &text)?;
-    // The ports for clients of etcd depend on which ones are free.
+    // The etcd ports are ignored, because they depend on which ports are free.
     let fixed = |text: &str| text.lines().filter(|line| !line.starts_with("etcd = ")).collect::<Vec<_>>().join("\n");
     let write =
         |text| fs::write(path, text).map_err(|error| CommandError::system(&format!("write {}", path.display()), error));
     match fs::read_to_string(path) {
-        Ok(there) if there == text => Ok(()),
-        Ok(there) if fixed(&there) == fixed(&text) => write(text),
+        Ok(existing) if existing == text => Ok(()),
+        Ok(existing) if fixed(&existing) == fixed(&text) => write(text),
         Ok(_) => Err(CommandError::new(
             Exit::Usage,
             format!(
@@ -209,7 +215,7 @@ fn write_config(cluster: &Cluster, path: &Path) -> Result<(), CommandError> {
     }
 }
 
-struct Members {
+struct DevMembers {
     launched: LocalCluster,
     /// Whether the directory was created for this run only.
     temporary: bool,
@@ -219,7 +225,7 @@ struct Members {
     crashed: Option<u8>,
 }
 
-impl Members {
+impl DevMembers {
     /// Starts the member with the next id.
     fn start(&mut self, global: &Global, client: SocketAddr) -> Result<(), CommandError> {
         let member = self.launched.add(client);
@@ -255,12 +261,12 @@ impl Members {
     }
 
     /// The members that were started.
-    fn started(&self) -> &[Member] {
+    fn started(&self) -> &[MemberProcess] {
         &self.launched.members()[..self.restart_commands.len()]
     }
 
     /// Stops all members and removes a temporary directory, unless its data may still be of use.
-    fn end(&mut self, cluster: &Cluster) {
+    fn end(&mut self, cluster: &DevCluster) {
         for id in self.launched.ids() {
             let has_failed = self.launched.get_mut(id).stop().is_some_and(|status| !status.success());
             self.crashed = self.crashed.or(has_failed.then_some(id));
@@ -280,7 +286,7 @@ impl Members {
         }
     }
 
-    /// Removes a temporary directory and returns true. The error is why a temporary directory is kept.
+    /// Removes a temporary directory and returns true. The error explains why a temporary directory is kept.
     fn remove(&self) -> Result<bool, String> {
         if !self.temporary {
             return Ok(false);
@@ -305,7 +311,7 @@ impl Members {
     }
 }
 
-fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), CommandError> {
+fn announce(cluster: &DevCluster, members: &DevMembers, config: &Path) -> Result<(), CommandError> {
     line(format_args!(
         "cluster of {} in {}; press Ctrl-C to stop it",
         cluster.nodes,
@@ -341,12 +347,12 @@ fn announce(cluster: &Cluster, members: &Members, config: &Path) -> Result<(), C
     line(format_args!("health over HTTP:  curl 'http://127.0.0.1:{}/readyz?verbose'", cluster.base_port))
 }
 
-fn etcd_endpoints(cluster: &Cluster) -> String {
+fn etcd_endpoints(cluster: &DevCluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
 /// Reports members that end, until `stop` is set or all have ended.
-fn supervise(members: &mut Members, stop: &AtomicBool) -> Result<Exit, CommandError> {
+fn supervise(members: &mut DevMembers, stop: &AtomicBool) -> Result<Exit, CommandError> {
     let mut ready = false;
     while !stop.load(Ordering::Acquire) {
         members.report_exits();
@@ -359,7 +365,7 @@ fn supervise(members: &mut Members, stop: &AtomicBool) -> Result<Exit, CommandEr
             line(format_args!("ready: n{leader} leads"))?;
         }
         #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
-        std::thread::sleep(CHECK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(Exit::Ok)
 }
@@ -369,12 +375,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_of_an_earlier_version_restarts_and_another_cluster_is_left_alone() {
+    fn old_config_is_upgraded_and_foreign_config_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ios.toml");
         let dev = |nodes: u8| {
             let (settings, command, etcd_ports) = (String::new(), String::new(), (7000..).take(nodes.into()).collect());
-            Cluster { nodes, base_port: 9000, settings, command, etcd_ports }
+            DevCluster { nodes, base_port: 9000, settings, command, etcd_ports }
         };
         write_config(&dev(2), &path).unwrap();
         let text = fs::read_to_string(&path).unwrap();

@@ -1,10 +1,10 @@
-//! `ios doctor`: prints the present and coming problems of a cluster, each with its next step.
+//! `ios doctor`: prints the problems and warnings of a cluster, each with its next step.
 
 use crate::{
     diagnosis::{Finding, MEMBER_DOWN, diagnose},
     exit::{CommandError, Exit},
     health::ClusterHealth,
-    members::{Member, leader, statuses},
+    members::{PolledMember, leader, statuses},
     options::{Format, Global},
     output::{format_span, line},
     recover::advice::lost_quorum,
@@ -34,18 +34,18 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     })
 }
 
-/// All findings: first that nothing is committed, then other present problems, then coming ones. `lost` is the finding
-/// that a quorum is lost for good.
-fn examine(members: &[Member], commit: &Result<Span, String>, lost: Option<Finding>) -> Vec<Finding> {
-    let waits = |why: &String| Finding {
+/// All findings in order: a failed test commit, other current problems, then warnings. `lost` is the finding for a
+/// permanently lost quorum.
+fn examine(members: &[PolledMember], commit: &Result<Span, String>, lost: Option<Finding>) -> Vec<Finding> {
+    let no_commit_finding = |why: &String| Finding {
         name: match leader(members) {
             Some(_) => COMMITS_STALLED.name,
             None if statuses(members).next().is_none() => MEMBER_DOWN,
             None => NO_LEADER.name,
         },
         member: None,
-        now: true,
-        what: why.clone(),
+        is_current: true,
+        description: why.clone(),
         next_step: if members.iter().any(|member| member.answer.is_err() && !member.has_wrong_port()) {
             "start the stopped members below until a quorum runs; if the disks of too many are lost for good, see \
              `ios recover --help`"
@@ -56,17 +56,18 @@ fn examine(members: &[Member], commit: &Result<Span, String>, lost: Option<Findi
         commands: Vec::new(),
     };
     // Without a quorum, no disk can be replaced.
-    let is_gone = |member: &Member| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
-    let is_covered = |finding: &Finding| lost.is_some() && finding.member.is_some_and(|at| is_gone(&members[at]));
+    let has_lost_disk =
+        |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
+    let is_covered = |finding: &Finding| lost.is_some() && finding.member.is_some_and(|at| has_lost_disk(&members[at]));
     let others: Vec<Finding> = diagnose(members).into_iter().filter(|finding| !is_covered(finding)).collect();
-    let no_commit = lost.or_else(|| commit.as_ref().err().map(waits));
+    let no_commit = lost.or_else(|| commit.as_ref().err().map(no_commit_finding));
     let mut findings: Vec<Finding> = no_commit.into_iter().chain(others).collect();
-    findings.sort_by_key(|finding| !finding.now);
+    findings.sort_by_key(|finding| !finding.is_current);
     findings
 }
 
-fn summary(findings: &[Finding], members: &[Member], commit: &Result<Span, String>) -> String {
-    let asked = match (leader(members), commit) {
+fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span, String>) -> String {
+    let cluster_state = match (leader(members), commit) {
         (Some(leader), Ok(took)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*took)),
         _ if statuses(members).next().is_none() => "none answers".to_owned(),
         _ => "nothing is committed".to_owned(),
@@ -76,17 +77,17 @@ fn summary(findings: &[Finding], members: &[Member], commit: &Result<Span, Strin
         1 => "1 problem found".to_owned(),
         count => format!("{count} problems found"),
     };
-    format!("{found}; members asked: {}; {asked}", members.len())
+    format!("{found}; members asked: {}; {cluster_state}", members.len())
 }
 
-fn to_json(finding: &Finding, members: &[Member]) -> Value {
+fn to_json(finding: &Finding, members: &[PolledMember]) -> Value {
     let member = finding.member.map(|position| &members[position]);
     json!({
         "name": finding.name,
         "node": member.and_then(|member| member.node).map(|node| node.0),
         "address": member.map(|member| member.endpoint.clone()),
-        "now": finding.now,
-        "what": finding.what,
+        "now": finding.is_current,
+        "what": finding.description,
         "next_step": finding.next_step,
         "commands": finding.commands,
     })
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_answer_only_that_is_reported() {
+    fn unreachable_cluster_reports_only_member_down() {
         let (members, commit) = ([silent(0)], Err("no member answers".to_owned()));
         let findings = examine(&members, &commit, None);
         assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
@@ -130,7 +131,7 @@ mod tests {
     fn a_healthy_cluster_gets_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
         let commit = Ok(Span::millis(1));
-        let said = summary(&examine(&members, &commit, None), &members, &commit);
-        assert_eq!(said, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
+        let text = summary(&examine(&members, &commit, None), &members, &commit);
+        assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
     }
 }

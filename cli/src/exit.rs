@@ -52,7 +52,7 @@ impl From<Exit> for ExitCode {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandError {
     pub exit: Exit,
-    /// Empty if nothing is to be printed, for example after the reader of a pipe has gone.
+    /// Empty if nothing is to be printed, for example after a broken pipe.
     pub message: String,
 }
 
@@ -62,8 +62,8 @@ impl CommandError {
     }
 
     /// An error of the operating system, as "cannot {doing}: {error}".
-    pub fn system(doing: &str, error: impl fmt::Display) -> Self {
-        Self::new(Exit::Error, format!("cannot {doing}: {error}"))
+    pub fn system(action: &str, error: impl fmt::Display) -> Self {
+        Self::new(Exit::Error, format!("cannot {action}: {error}"))
     }
 
     /// The error of a member that could not start.
@@ -97,14 +97,14 @@ impl CommandError {
 
     /// An operation that has not taken effect and never will.
     pub fn not_done(why: &WhyNotDone) -> Self {
-        let nobody_decided = match why {
+        let is_unreachable = match why {
             WhyNotDone::Deadline { last: None } | WhyNotDone::OtherCluster(_) => true,
             WhyNotDone::Deadline { last: Some(last) } => {
                 matches!(last, Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Deposed { .. })
             }
             _ => false,
         };
-        let exit = if nobody_decided { Exit::Unreachable } else { Exit::NotDone };
+        let exit = if is_unreachable { Exit::Unreachable } else { Exit::NotDone };
         Self::new(exit, format!("not done: {why}"))
     }
 
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_disk_and_a_wrong_file_have_different_numbers() {
+    fn refused_disk_and_wrong_config_have_different_exit_codes() {
         let exit = |why| CommandError::fence(&Fault::Refused { by: NodeId(1), why }).exit;
         assert_eq!(exit(LinkRefusal::Disk), Exit::Disk);
         assert_eq!(exit(LinkRefusal::Incarnation), Exit::Disk);

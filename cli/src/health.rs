@@ -1,9 +1,9 @@
-//! `ios health`: one line for each member, and one that tells whether the cluster commits writes.
+//! `ios health`: one line for each member, and one that shows whether the cluster commits writes.
 
 use crate::{
     diagnosis::diagnose,
     exit::{CommandError, Exit},
-    members::{Member, ask_all, leader, statuses},
+    members::{PolledMember, ask_all, leader, statuses},
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
@@ -16,68 +16,69 @@ use iosdb_net::clock::{Clock, until};
 use serde_json::{Value, json};
 use std::{sync::mpsc::channel, time::Duration};
 
-/// Pause before the next attempt if nothing was committed: an election may be under way.
-const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// Pause before a member that has not caught up is asked again.
-const CATCH_UP_EVERY: Duration = Duration::from_millis(10);
+/// Retry interval after a failed test commit: an election may be in progress.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Polling interval for a member that has not caught up.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between two checks of `--wait`. Each of them commits twice.
-const WAIT_EVERY: Duration = Duration::from_millis(250);
-/// A test commit and the last check of `--wait` get at least this long, so that members are not blamed for haste.
-const CHECK_MIN: Span = Span::secs(1);
+const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum timeout of a test commit and of the last check of `--wait`, so that a short deadline does not fail
+/// healthy members.
+const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
 
-/// With `wait`, checks again until all is well or that time is over, and prints the last result.
+/// With `wait`, repeats the health check until it passes or times out, and prints the last result.
 pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
     let mut clock = Clock::default();
     let deadline = wait.map(|wait| clock.now() + wait);
     let (health, lines) = loop {
-        let left = deadline.map_or(global.timeout, |deadline| deadline.since(clock.now()).max(CHECK_MIN));
+        let left = deadline.map_or(global.timeout, |deadline| deadline.since(clock.now()).max(CHECK_TIMEOUT_MIN));
         let (health, lines) = check_once(&Global { timeout: global.timeout.min(left), ..global.clone() })?;
-        let is_over = deadline.is_none_or(|deadline| clock.now() >= deadline);
-        if is_over || has_only_wrong_ports(&health.members) || lines.iter().all(|line| line.trouble.is_none()) {
+        let has_timed_out = deadline.is_none_or(|deadline| clock.now() >= deadline);
+        if has_timed_out || has_only_wrong_ports(&health.members) || lines.iter().all(|line| line.problem.is_none()) {
             break (health, lines);
         }
-        pause(WAIT_EVERY);
+        pause(WAIT_POLL_INTERVAL);
     };
     match global.output.unwrap_or(Format::Table) {
-        Format::Json => line(Value::from_iter(lines.iter().map(Line::to_json))),
+        Format::Json => line(Value::from_iter(lines.iter().map(HealthLine::to_json))),
         Format::Table | Format::Wide => {
-            let rows: Vec<Vec<String>> = lines.iter().map(Line::row).collect();
+            let rows: Vec<Vec<String>> = lines.iter().map(HealthLine::row).collect();
             let mut text = columns(&["NAME", "ADDRESS", "HEALTH", "TIME"], &rows);
-            lines.iter().filter_map(Line::paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
+            lines.iter().filter_map(HealthLine::paragraph).for_each(|paragraph| text += &format!("\n{paragraph}\n"));
             data(text.as_bytes())
         }
         Format::Simple => lines.iter().try_for_each(|one| line(one.sentence())),
     }?;
     Ok(if health.commit.is_err() {
         Exit::Unreachable
-    } else if lines.iter().any(|line| line.trouble.is_some()) {
+    } else if lines.iter().any(|line| line.problem.is_some()) {
         Exit::Unhealthy
     } else {
         Exit::Ok
     })
 }
 
-fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<Line>), CommandError> {
+fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), CommandError> {
     let health = ClusterHealth::check(global)?;
     let mut lines = health.lines();
     let mut clock = Clock::default();
     let deadline = clock.now() + global.timeout;
     let wait = || {
-        pause(CATCH_UP_EVERY);
+        pause(CATCH_UP_POLL_INTERVAL);
         clock.now() < deadline
     };
     health.await_members(&mut lines, wait, |member| member.ask_again(global));
     Ok((health, lines))
 }
 
-/// Whether every address leads to another kind of port, so that waiting does not help.
-fn has_only_wrong_ports(members: &[Member]) -> bool {
-    members.iter().all(Member::has_wrong_port)
+/// Whether no address is a client port, so that waiting cannot help.
+fn has_only_wrong_ports(members: &[PolledMember]) -> bool {
+    members.iter().all(PolledMember::has_wrong_port)
 }
 
 /// The reports of all members, and the result of a test commit.
 pub struct ClusterHealth {
-    pub members: Vec<Member>,
+    pub members: Vec<PolledMember>,
     /// Duration of the commit, or why it failed.
     pub commit: Result<Span, String>,
 }
@@ -91,7 +92,7 @@ impl ClusterHealth {
             let members = ask_all(global)?;
             // A member that hangs may have used up the time.
             let left = deadline.since(clock.now());
-            let commit = commit(&members, left.max(global.timeout.min(CHECK_MIN)));
+            let commit = commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
                 // The reports are older than the commit, and may be from the last moment of an election.
                 return Ok(Self { members: ask_all(global)?, commit });
@@ -99,51 +100,53 @@ impl ClusterHealth {
             if commit.is_ok() || clock.now() >= deadline || has_only_wrong_ports(&members) {
                 return Ok(Self { members, commit });
             }
-            pause(RETRY_EVERY.min(until(clock.now(), deadline)));
+            pause(RETRY_INTERVAL.min(until(clock.now(), deadline)));
         }
     }
 
     /// Waits until each healthy member has applied everything that the leader had committed, because an operator may
-    /// stop another member next. `wait` pauses, and returns false when the time is over.
+    /// stop another member next. `wait` pauses, and returns false after the timeout.
     fn await_members(
         &self,
-        lines: &mut [Line],
+        lines: &mut [HealthLine],
         mut wait: impl FnMut() -> bool,
-        mut ask_again: impl FnMut(&Member) -> Member,
+        mut ask_again: impl FnMut(&PolledMember) -> PolledMember,
     ) {
-        let Some(committed) = leader(&self.members).and_then(Member::status).map(|it| it.commit_index) else { return };
-        let lags = |member: &Member| member.status().is_some_and(|status| status.applied < committed);
-        let healthy = self.members.iter().zip(lines).filter(|(_, line)| line.trouble.is_none());
+        let Some(committed) = leader(&self.members).and_then(PolledMember::status).map(|it| it.commit_index) else {
+            return;
+        };
+        let lags = |member: &PolledMember| member.status().is_some_and(|status| status.applied < committed);
+        let healthy = self.members.iter().zip(lines).filter(|(_, line)| line.problem.is_none());
         let mut lagging: Vec<_> = healthy.filter(|(member, _)| lags(member)).collect();
         while !lagging.is_empty() && wait() {
             lagging.retain_mut(|(member, line)| {
                 let again = ask_again(member);
-                line.trouble = again.answer.as_ref().err().map(|why| format!("it has stopped answering: {why}"));
-                line.trouble.is_none() && lags(&again)
+                line.problem = again.answer.as_ref().err().map(|why| format!("it has stopped answering: {why}"));
+                line.problem.is_none() && lags(&again)
             });
         }
         for (_, line) in lagging {
-            line.trouble = Some(format!("it has not caught up with index {committed}; wait, or raise --timeout"));
+            line.problem = Some(format!("it has not caught up with index {committed}; wait, or raise --timeout"));
         }
     }
 
-    fn lines(&self) -> Vec<Line> {
+    fn lines(&self) -> Vec<HealthLine> {
         let findings = diagnose(&self.members);
-        let trouble = |position| {
-            let mut wrong = findings.iter().filter(|finding| finding.now && finding.member == Some(position));
-            wrong.next().map(|finding| format!("{}; {}", finding.what, finding.advice()))
+        let problem = |position| {
+            let mut wrong = findings.iter().filter(|finding| finding.is_current && finding.member == Some(position));
+            wrong.next().map(|finding| format!("{}; {}", finding.description, finding.advice()))
         };
-        let members = self.members.iter().enumerate().map(|(position, member)| Line {
-            who: member.name(),
+        let members = self.members.iter().enumerate().map(|(position, member)| HealthLine {
+            name: member.name(),
             address: Some(member.endpoint.clone()),
             took: member.answer.is_ok().then_some(member.took),
-            trouble: trouble(position),
+            problem: problem(position),
         });
-        let cluster = Line {
-            who: "cluster".to_owned(),
+        let cluster = HealthLine {
+            name: "cluster".to_owned(),
             address: None,
             took: self.commit.as_ref().ok().copied(),
-            trouble: self.commit.as_ref().err().cloned(),
+            problem: self.commit.as_ref().err().cloned(),
         };
         members.chain([cluster]).collect()
     }
@@ -151,13 +154,13 @@ impl ClusterHealth {
 
 fn pause(time: Duration) {
     // No message is ever sent: the channel serves as a timer.
-    let (_never, nothing) = channel::<()>();
-    let _ = nothing.recv_timeout(time);
+    let (_sender, timer) = channel::<()>();
+    let _ = timer.recv_timeout(time);
 }
 
 /// Opens and closes a session at the leader. This changes no data, but both are committed like any write, so a quorum
 /// stores them durably. Returns the duration of the first commit.
-fn commit(members: &[Member], timeout: Span) -> Result<Span, String> {
+fn commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster)) = found else {
         let all = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
@@ -170,10 +173,10 @@ fn commit(members: &[Member], timeout: Span) -> Result<Span, String> {
     let failed = |why: String| format!("nothing is committed: {}, the leader, {why}", leader.name());
     let address = leader.endpoint.as_str();
     let mut clock = Clock::default();
-    let begun = clock.now();
+    let started = clock.now();
     match ask_member(cluster, address, &ClientRequest::new(0, Body::Register), timeout) {
         Ok(ClientResponse::Registered { session, .. }) => {
-            let took = clock.now().since(begun);
+            let took = clock.now().since(started);
             // An error does not matter: the session expires.
             let close = ClientRequest::new(0, Body::Close { session });
             let _ = ask_member(cluster, address, &close, timeout.min(Span::secs(1)));
@@ -186,43 +189,43 @@ fn commit(members: &[Member], timeout: Span) -> Result<Span, String> {
 }
 
 /// The result for one member, or for the cluster.
-struct Line {
-    who: String,
+struct HealthLine {
+    name: String,
     address: Option<String>,
     took: Option<Span>,
-    trouble: Option<String>,
+    problem: Option<String>,
 }
 
-impl Line {
+impl HealthLine {
     fn health(&self) -> &'static str {
-        if self.trouble.is_none() { "healthy" } else { "unhealthy" }
+        if self.problem.is_none() { "healthy" } else { "unhealthy" }
     }
 
     fn row(&self) -> Vec<String> {
         let or = |cell: Option<String>| cell.unwrap_or_else(|| "-".to_owned());
         let took = self.took.map(format_span);
-        vec![self.who.clone(), or(self.address.clone()), self.health().to_owned(), or(took)]
+        vec![self.name.clone(), or(self.address.clone()), self.health().to_owned(), or(took)]
     }
 
-    /// The trouble, to be printed below the table.
+    /// The problem, to be printed below the table.
     fn paragraph(&self) -> Option<String> {
-        self.trouble.as_ref().map(|trouble| format!("{}: {trouble}", self.who))
+        self.problem.as_ref().map(|problem| format!("{}: {problem}", self.name))
     }
 
     fn sentence(&self) -> String {
         let address = self.address.iter().map(|at| format!(" {at}")).collect::<String>();
         let took = self.took.iter().map(|took| format!(" took={}", format_span(*took))).collect::<String>();
-        let trouble = self.trouble.iter().map(|trouble| format!(": {trouble}")).collect::<String>();
-        format!("{}{address} {}{took}{trouble}", self.who, self.health())
+        let problem = self.problem.iter().map(|problem| format!(": {problem}")).collect::<String>();
+        format!("{}{address} {}{took}{problem}", self.name, self.health())
     }
 
     fn to_json(&self) -> Value {
         json!({
-            "who": self.who,
+            "who": self.name,
             "address": self.address,
-            "healthy": self.trouble.is_none(),
+            "healthy": self.problem.is_none(),
             "took_ns": self.took.map(|took| took.0),
-            "why_not": self.trouble,
+            "why_not": self.problem,
         })
     }
 }
@@ -237,7 +240,7 @@ mod tests {
     fn each_line_names_a_member_and_why_it_is_unhealthy() {
         let members = vec![member(0, |_| ()), silent(1)];
         let health = ClusterHealth { members, commit: Ok(Span::micros(1200)) };
-        let lines: Vec<String> = health.lines().iter().map(Line::sentence).collect();
+        let lines: Vec<String> = health.lines().iter().map(HealthLine::sentence).collect();
         assert_eq!(lines[0], "n0 127.0.0.1:8080 healthy took=1.0ms");
         assert!(
             lines[1].starts_with("n1 127.0.0.1:8081 unhealthy: it runs, but does not answer from here"),
@@ -250,14 +253,14 @@ mod tests {
     fn a_member_is_healthy_only_once_it_has_caught_up() {
         let at = |applied| member(1, |report| report.status.applied = Index(applied));
         let health = ClusterHealth { members: vec![member(0, |_| ()), at(3)], commit: Ok(Span::millis(1)) };
-        let trouble = |answers: Vec<Member>| {
+        let problem = |answers: Vec<PolledMember>| {
             let (mut lines, mut rounds, mut answers) = (health.lines(), 0..answers.len(), answers.into_iter());
             health.await_members(&mut lines, || rounds.next().is_some(), |_| answers.next().unwrap());
-            lines.into_iter().find_map(|line| line.trouble)
+            lines.into_iter().find_map(|line| line.problem)
         };
-        assert_eq!(trouble(vec![at(9), at(10)]), None);
-        assert!(trouble(vec![at(8), at(9)]).unwrap().starts_with("it has not caught up with index 10"));
-        assert!(trouble(vec![at(9), silent(1)]).unwrap().starts_with("it has stopped answering"));
+        assert_eq!(problem(vec![at(9), at(10)]), None);
+        assert!(problem(vec![at(8), at(9)]).unwrap().starts_with("it has not caught up with index 10"));
+        assert!(problem(vec![at(9), silent(1)]).unwrap().starts_with("it has stopped answering"));
     }
 
     #[test]
@@ -267,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_answer_nothing_is_claimed_about_the_leader() {
+    fn unreachable_cluster_has_unknown_state() {
         let why = commit(&[silent(0), silent(1)], Span::secs(1)).unwrap_err();
         assert_eq!(why, "no member answers from here, so the state of the cluster is unknown");
     }

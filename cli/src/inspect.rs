@@ -1,7 +1,7 @@
 //! `ios inspect` and `ios fsck`: show and check the data directory of a stopped member.
 //!
-//! Both open it with the same journal code as a member, so they judge damage as its recovery does. They write nothing,
-//! so the file system may be read-only.
+//! Both open it with the same journal code as a member, so they detect the same corruption as crash recovery. They
+//! write nothing, so the file system may be read-only.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -19,8 +19,9 @@ use iosdb_server::{Directory, ServerError};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path};
 
-/// Files are read in pieces of this many bytes, because disks lose data in pages. An unreadable page costs only itself.
-const PAGE: usize = 4096;
+/// Files are read in pieces of this many bytes, because disks lose data in pages. An unreadable page then does not hide
+/// its neighbours.
+const PAGE_BYTES: usize = 4096;
 
 pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let directory = DataDirectory::read(path)?;
@@ -53,15 +54,15 @@ pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
 struct DataDirectory {
     /// Damaged copies in the identity file.
     damaged_slots: Vec<usize>,
-    /// Whether its member never votes again.
+    /// Whether the directory is sealed, so that its member never votes again.
     is_sealed: bool,
     has_damaged_genesis: bool,
     identity: Identity,
     recovered: Recovered,
-    files: Vec<File>,
+    files: Vec<FileSummary>,
 }
 
-struct File {
+struct FileSummary {
     id: FileId,
     bytes: u64,
     /// Readable records.
@@ -85,13 +86,13 @@ impl DataDirectory {
             let image = match id {
                 // `Journal::open` checks snapshots.
                 FileId::Snapshot(_) => Vec::new(),
-                _ => read_around(&mut directory, id, bytes),
+                _ => read_with_holes(&mut directory, id, bytes),
             };
             if id == FileId::Identity {
                 identity = identity_of(&image);
                 identity_damage = damaged_slots(&image);
             }
-            files.push(File::of(id, bytes, image.into()));
+            files.push(FileSummary::of(id, bytes, image.into()));
         }
         let identity = identity.ok_or_else(|| damaged(JournalError::IdentityMissing))?;
         let options = JournalOptions::default();
@@ -161,7 +162,7 @@ impl DataDirectory {
              committed up to {}\nsnapshot  {snapshot}\n\n",
             identity.node, identity.nonce, identity.incarnation, identity.promised, recovered.commit_index,
         );
-        let rows: Vec<Vec<String>> = self.files.iter().map(File::row).collect();
+        let rows: Vec<Vec<String>> = self.files.iter().map(FileSummary::row).collect();
         text += &columns(&["FILE", "BYTES", "RECORDS", "CORRUPT", "INDEXES"], &rows);
         for problem in self.problems() {
             text += &format!("\n{problem}\n");
@@ -183,13 +184,13 @@ impl DataDirectory {
             "commit_index": recovered.commit_index.0,
             "base": recovered.base.0,
             "snapshot": recovered.snapshot.map(|seal| json!({"index": seal.index.0, "bytes": seal.length})),
-            "files": files.iter().map(File::to_json).collect::<Vec<_>>(),
+            "files": files.iter().map(FileSummary::to_json).collect::<Vec<_>>(),
             "problems": self.problems(),
         })
     }
 }
 
-impl File {
+impl FileSummary {
     fn of(id: FileId, bytes: u64, image: Bytes) -> Self {
         let facts = if matches!(id, FileId::Segment(_)) { contents(&image) } else { Vec::new() };
         let record = |extent: &Extent| match extent.fact {
@@ -232,10 +233,10 @@ impl File {
 }
 
 /// The content of a file, with zeros in place of unreadable pages.
-fn read_around(directory: &mut dyn ReadDisk, id: FileId, bytes: u64) -> Vec<u8> {
+fn read_with_holes(directory: &mut dyn ReadDisk, id: FileId, bytes: u64) -> Vec<u8> {
     let mut image = Vec::with_capacity(bytes as usize);
-    for offset in (0..bytes).step_by(PAGE) {
-        let length = PAGE.min((bytes - offset) as usize);
+    for offset in (0..bytes).step_by(PAGE_BYTES) {
+        let length = PAGE_BYTES.min((bytes - offset) as usize);
         image.extend(directory.read(id, offset, length).unwrap_or_default());
         image.resize(offset as usize + length, 0);
     }

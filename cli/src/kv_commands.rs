@@ -35,13 +35,13 @@ use std::{
 };
 
 pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
-    // First, because the file may be missing, and then the cluster need not be asked.
+    // The value is read first, so that a missing file fails before connecting.
     let value = value(command)?;
     let mut connection = Connection::open(global)?;
     let ended = match command {
         KvCommand::Watch(arguments) => watch::run(&mut connection, global, arguments),
         KvCommand::Ls(List { prefix, beginning, selection }) => {
-            let prefix = prefix.always(beginning.as_ref())?;
+            let prefix = prefix.required(beginning.as_ref())?;
             lists::list(&mut connection, global, Keys::with_prefix(prefix, b"", &mut Vec::new()), selection)
         }
         KvCommand::Get { .. } => get(&mut connection, global, command),
@@ -58,8 +58,8 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
         KvCommand::Import { file, replace, .. } => dump::import(&mut connection, global, file.as_deref(), *replace),
         KvCommand::Txn { text } => transactions::run(&mut connection, global, text),
         KvCommand::Lease(command) => leases::run(&mut connection, global, command),
-        KvCommand::Count { prefix, beginning, at } => match prefix.always(beginning.as_ref())? {
-            b"" if at.is_none() && beginning.is_none() => one(&mut connection, global, command, &value),
+        KvCommand::Count { prefix, beginning, at } => match prefix.required(beginning.as_ref())? {
+            b"" if at.is_none() && beginning.is_none() => run_single(&mut connection, global, command, &value),
             prefix => lists::count(&mut connection, global, prefix, *at),
         },
         KvCommand::Delete(Delete { all: true, .. }) => lists::delete(&mut connection, global, b""),
@@ -70,10 +70,10 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
                 Err(CommandError::new(Exit::Usage, why))
             }
             Some(prefix) => lists::delete(&mut connection, global, prefix),
-            None => one(&mut connection, global, command, &value),
+            None => run_single(&mut connection, global, command, &value),
         },
         KvCommand::Put { ttl: Some(ttl), .. } => put_with_ttl(&mut connection, global, command, &value, *ttl),
-        _ => one(&mut connection, global, command, &value),
+        _ => run_single(&mut connection, global, command, &value),
     };
     connection.close();
     ended
@@ -95,19 +95,24 @@ fn get(connection: &mut Connection, global: &Global, command: &KvCommand) -> Res
         (None, None) if selection.limit.is_some() || selection.keys_only => {
             return usage("--limit and --keys-only belong to: ios get --prefix PREFIX");
         }
-        (None, None) => return one(connection, global, command, &[]),
+        (None, None) => return run_single(connection, global, command, &[]),
     };
     lists::list(connection, global, keys, selection)
 }
 
 /// Runs a command that is a single operation.
-fn one(connection: &mut Connection, global: &Global, command: &KvCommand, value: &[u8]) -> Result<Exit, CommandError> {
+fn run_single(
+    connection: &mut Connection,
+    global: &Global,
+    command: &KvCommand,
+    value: &[u8],
+) -> Result<Exit, CommandError> {
     let request = request(command, value).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let access = check(&request).expect("it was encoded here");
     let answer = connection.ask(access, request)?;
     let form = match command {
-        KvCommand::Get { raw: true, .. } => Form::Raw,
-        _ => Form::Format(global.output.unwrap_or(Format::Simple)),
+        KvCommand::Get { raw: true, .. } => OutputForm::Raw,
+        _ => OutputForm::Format(global.output.unwrap_or(Format::Simple)),
     };
     let printed = print(command, &answer, form)?;
     data(&printed.text)?;
@@ -129,7 +134,7 @@ fn put_with_ttl(
     if let KvCommand::Put { lease, .. } = &mut put {
         *lease = Some(Attach::To(granted));
     }
-    let result = one(connection, global, &put, value);
+    let result = run_single(connection, global, &put, value);
     if matches!(result, Err(CommandError { exit: Exit::NotDone, .. })) {
         // The lease has no key, and ends by itself if this fails.
         let _ = leases::ask(connection, Operation::Revoke { lease: granted });
@@ -204,7 +209,7 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
 }
 
 #[derive(Clone, Copy)]
-enum Form {
+enum OutputForm {
     /// The bytes of a value only, for `ios get --raw`.
     Raw,
     Format(Format),
@@ -217,7 +222,7 @@ struct Printed {
 }
 
 /// The answer to a command about one key, or about their number.
-enum Found<'a> {
+enum KeyResult<'a> {
     Value(Option<Pair<'a>>),
     Exists(Option<Metadata>),
     Count(u64),
@@ -227,46 +232,46 @@ enum Found<'a> {
     Number(i64),
     /// The name of a new key.
     Named(&'a [u8]),
-    /// Nothing but success.
+    /// Success without a value.
     Done,
     Swapped,
-    /// A compare-and-set wrote nothing. The key as it is, if it exists.
+    /// A compare-and-set wrote nothing. Holds the key's current metadata, if the key exists.
     NotSwapped(Option<Metadata>),
 }
 
-fn print(command: &KvCommand, answer: &Answer, form: Form) -> Result<Printed, CommandError> {
+fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<Printed, CommandError> {
     let outcome = outcome_of(&answer.reply)?;
     let found = found(command, &outcome)
         .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not belong to the command"))?;
     let (exit, notice) = verdict(command, &found);
     let text = match (form, &found) {
-        (Form::Raw, Found::Value(Some(pair))) => pair.value.to_vec(),
-        (Form::Raw, _) => Vec::new(),
-        (Form::Format(Format::Simple), found) => simple(found),
-        (Form::Format(Format::Json), found) => {
+        (OutputForm::Raw, KeyResult::Value(Some(pair))) => pair.value.to_vec(),
+        (OutputForm::Raw, _) => Vec::new(),
+        (OutputForm::Format(Format::Simple), found) => simple(found),
+        (OutputForm::Format(Format::Json), found) => {
             let mut line = serde_json::to_vec(&json(command, found, answer.revision)).expect("plain values");
             line.push(b'\n');
             line
         }
-        (Form::Format(Format::Table | Format::Wide), found) => table(command, found),
+        (OutputForm::Format(Format::Table | Format::Wide), found) => table(command, found),
     };
     Ok(Printed { text, notice, exit })
 }
 
-fn found<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<Found<'a>> {
+fn found<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<KeyResult<'a>> {
     let metadata = |found: &store::Found<'_>| found.first().map(|pair| pair.metadata);
     Some(match (command, outcome) {
-        (KvCommand::Get { .. }, OperationReply::Found(found)) => Found::Value(found.first()),
-        (KvCommand::Exists { .. }, OperationReply::Found(found)) => Found::Exists(metadata(found)),
-        (KvCommand::Count { .. }, OperationReply::Found(found)) => Found::Count(found.count),
-        (KvCommand::Put { .. }, OperationReply::Written { .. }) => Found::Written,
-        (KvCommand::Put { .. }, OperationReply::Named(key)) => Found::Named(key),
-        (KvCommand::Incr { .. }, OperationReply::Number(number)) => Found::Number(*number),
-        (KvCommand::Compact { .. }, OperationReply::Done) => Found::Done,
-        (KvCommand::Delete(_), OperationReply::Deleted(found)) => Found::Deleted(found.count > 0),
-        (KvCommand::Cas { .. }, OperationReply::Branch { held: true, .. }) => Found::Swapped,
+        (KvCommand::Get { .. }, OperationReply::Found(found)) => KeyResult::Value(found.first()),
+        (KvCommand::Exists { .. }, OperationReply::Found(found)) => KeyResult::Exists(metadata(found)),
+        (KvCommand::Count { .. }, OperationReply::Found(found)) => KeyResult::Count(found.count),
+        (KvCommand::Put { .. }, OperationReply::Written { .. }) => KeyResult::Written,
+        (KvCommand::Put { .. }, OperationReply::Named(key)) => KeyResult::Named(key),
+        (KvCommand::Incr { .. }, OperationReply::Number(number)) => KeyResult::Number(*number),
+        (KvCommand::Compact { .. }, OperationReply::Done) => KeyResult::Done,
+        (KvCommand::Delete(_), OperationReply::Deleted(found)) => KeyResult::Deleted(found.count > 0),
+        (KvCommand::Cas { .. }, OperationReply::Branch { held: true, .. }) => KeyResult::Swapped,
         (KvCommand::Cas { .. }, OperationReply::Branch { held: false, outcomes }) => match &outcomes[..] {
-            [OperationReply::Found(found)] => Found::NotSwapped(metadata(found)),
+            [OperationReply::Found(found)] => KeyResult::NotSwapped(metadata(found)),
             _ => return None,
         },
         _ => return None,
@@ -287,8 +292,8 @@ pub fn outcome_of(reply: &[u8]) -> Result<OperationReply<'_>, CommandError> {
 fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
-        Ok(Reply::Refused(problem)) => Err(CommandError::new(Exit::NotDone, format!("not done: {problem}"))),
-        // Nothing can be printed but this notice. The exit code tells the rest.
+        Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
+        // Only this notice can be printed. The exit code reports the outcome.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
                 Brief::Done { held: true } => Exit::Ok,
@@ -301,13 +306,17 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     }
 }
 
-/// Whether a request was executed, but had to be repeated, and its results were too long to be kept until then.
+/// Whether a retried request was executed, but its results were too large for the session's reply cache.
 fn has_lost_results(reply: &[u8]) -> bool {
     matches!(Reply::decode(reply), Ok(Reply::Brief(Brief::Done { .. })))
 }
 
 /// Repeats an idempotent request until its results arrive. Also returns whether any were lost.
-fn ask_again(connection: &mut Connection, access: Access, request: &Bytes) -> Result<(Answer, bool), CommandError> {
+fn ask_until_results(
+    connection: &mut Connection,
+    access: Access,
+    request: &Bytes,
+) -> Result<(Answer, bool), CommandError> {
     let mut has_lost = false;
     loop {
         let answer = connection.ask(access, request.clone())?;
@@ -319,13 +328,13 @@ fn ask_again(connection: &mut Connection, access: Access, request: &Bytes) -> Re
 }
 
 /// The exit code, and a notice for stderr.
-fn verdict(command: &KvCommand, found: &Found<'_>) -> (Exit, Option<String>) {
+fn verdict(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<String>) {
     let creates = matches!(command, KvCommand::Cas { absent: true, .. });
     match found {
-        Found::Value(None) => (Exit::False, Some("key not found".to_owned())),
-        Found::Exists(None) => (Exit::False, None),
-        Found::NotSwapped(None) => (Exit::False, Some("not written: the key does not exist".to_owned())),
-        Found::NotSwapped(Some(metadata)) => {
+        KeyResult::Value(None) => (Exit::False, Some("key not found".to_owned())),
+        KeyResult::Exists(None) => (Exit::False, None),
+        KeyResult::NotSwapped(None) => (Exit::False, Some("not written: the key does not exist".to_owned())),
+        KeyResult::NotSwapped(Some(metadata)) => {
             let state = if creates { "exists" } else { "has another value" };
             (Exit::False, Some(format!("not written: the key {state}, since revision {}", metadata.modified)))
         }
@@ -333,24 +342,24 @@ fn verdict(command: &KvCommand, found: &Found<'_>) -> (Exit, Option<String>) {
     }
 }
 
-fn simple(found: &Found<'_>) -> Vec<u8> {
+fn simple(found: &KeyResult<'_>) -> Vec<u8> {
     match found {
-        Found::Value(pair) => pair.map_or(Vec::new(), |pair| [pair.value, &b"\n"[..]].concat()),
-        Found::Named(key) => [key, &b"\n"[..]].concat(),
+        KeyResult::Value(pair) => pair.map_or(Vec::new(), |pair| [pair.value, &b"\n"[..]].concat()),
+        KeyResult::Named(key) => [key, &b"\n"[..]].concat(),
         other => format!("{}\n", word(other)).into_bytes(),
     }
 }
 
-fn word(found: &Found<'_>) -> String {
+fn word(found: &KeyResult<'_>) -> String {
     match found {
-        Found::Written | Found::Deleted(_) | Found::Done => "OK".to_owned(),
-        Found::Number(number) => number.to_string(),
-        Found::Named(key) => text(key),
-        Found::Exists(metadata) => metadata.is_some().to_string(),
-        Found::Count(count) => count.to_string(),
-        Found::Swapped => "true".to_owned(),
-        Found::NotSwapped(_) => "false".to_owned(),
-        Found::Value(pair) => pair.map_or_else(|| "-".to_owned(), |pair| text(pair.value)),
+        KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
+        KeyResult::Number(number) => number.to_string(),
+        KeyResult::Named(key) => text(key),
+        KeyResult::Exists(metadata) => metadata.is_some().to_string(),
+        KeyResult::Count(count) => count.to_string(),
+        KeyResult::Swapped => "true".to_owned(),
+        KeyResult::NotSwapped(_) => "false".to_owned(),
+        KeyResult::Value(pair) => pair.map_or_else(|| "-".to_owned(), |pair| text(pair.value)),
     }
 }
 
@@ -374,7 +383,7 @@ fn subject(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
     (name, key.map(|key| key.as_bytes()))
 }
 
-fn json(command: &KvCommand, found: &Found<'_>, revision: Revision) -> Value {
+fn json(command: &KvCommand, found: &KeyResult<'_>, revision: Revision) -> Value {
     let mut object = Map::new();
     let (name, key) = subject(command);
     object.insert("operation".to_owned(), name.into());
@@ -385,28 +394,28 @@ fn json(command: &KvCommand, found: &Found<'_>, revision: Revision) -> Value {
     let mut insert = |name: &str, value: Value| _ = object.insert(name.to_owned(), value);
     let modified = |metadata: &Option<Metadata>| metadata.map(|metadata| metadata.modified.0).into();
     match found {
-        Found::Value(pair) => {
+        KeyResult::Value(pair) => {
             insert("found", pair.is_some().into());
             if let Some(pair) = pair {
                 insert_bytes(&mut object, "value", pair.value);
                 insert_metadata(&mut object, pair.metadata);
             }
         }
-        Found::Written => insert("modified", revision.0.into()),
-        Found::Number(number) => insert("value", (*number).into()),
-        Found::Named(key) => insert_bytes(&mut object, "created_key", key),
-        Found::Done => {}
-        Found::Deleted(found) => insert("found", (*found).into()),
-        Found::Exists(metadata) => {
+        KeyResult::Written => insert("modified", revision.0.into()),
+        KeyResult::Number(number) => insert("value", (*number).into()),
+        KeyResult::Named(key) => insert_bytes(&mut object, "created_key", key),
+        KeyResult::Done => {}
+        KeyResult::Deleted(found) => insert("found", (*found).into()),
+        KeyResult::Exists(metadata) => {
             insert("found", metadata.is_some().into());
             insert("modified", modified(metadata));
         }
-        Found::Count(count) => insert("count", (*count).into()),
-        Found::Swapped => {
+        KeyResult::Count(count) => insert("count", (*count).into()),
+        KeyResult::Swapped => {
             insert("written", true.into());
             insert("modified", revision.0.into());
         }
-        Found::NotSwapped(metadata) => {
+        KeyResult::NotSwapped(metadata) => {
             insert("written", false.into());
             insert("modified", modified(metadata));
         }
@@ -427,17 +436,17 @@ fn insert_metadata(object: &mut Map<String, Value>, metadata: Metadata) {
 }
 
 /// Heading of a table of keys and values; [`pair`] makes its rows.
-const PAIR: [&str; 5] = ["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"];
+const PAIR_HEADING: [&str; 5] = ["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"];
 
 fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
     vec![key, value, metadata.created.to_string(), metadata.modified.to_string(), metadata.version.to_string()]
 }
 
-fn table(command: &KvCommand, found: &Found<'_>) -> Vec<u8> {
+fn table(command: &KvCommand, found: &KeyResult<'_>) -> Vec<u8> {
     let key = || subject(command).1.map_or_else(String::new, text);
     let lines = match found {
-        Found::Value(Some(found)) => columns(&PAIR, &[pair(key(), text(found.value), found.metadata)]),
-        Found::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
+        KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair(key(), text(found.value), found.metadata)]),
+        KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
         other => columns(&["KEY", "RESULT"], &[vec![key(), word(other)]]),
     };
     lines.into_bytes()

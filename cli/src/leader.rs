@@ -1,4 +1,4 @@
-//! Commands that only the leader carries out. They go from one member to the next until they reach it.
+//! Admin commands that only the leader executes. The members are tried in turn until the leader is found.
 //!
 //! Only members of one cluster get the command, even if an endpoint belongs to another one.
 
@@ -16,11 +16,11 @@ use std::collections::VecDeque;
 
 /// Sends `request` to the leader. Returns the leader's endpoint and its answer.
 pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, ClientResponse), CommandError> {
-    let mut left: VecDeque<String> = endpoints(global)?.into();
-    let cluster = find_cluster(left.make_contiguous(), global.timeout);
+    let mut candidates: VecDeque<String> = endpoints(global)?.into();
+    let cluster = find_cluster(candidates.make_contiguous(), global.timeout);
     let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, format!("no leader was found; {why}")))?;
-    let (mut tried, mut troubles) = (Vec::new(), Vec::new());
-    while let Some(endpoint) = left.pop_front() {
+    let (mut tried, mut errors) = (Vec::new(), Vec::new());
+    while let Some(endpoint) = candidates.pop_front() {
         if tried.contains(&endpoint) {
             continue;
         }
@@ -29,12 +29,12 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
                 refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady), ..
             }) => {
                 if let Refusal::NotLeader { leader: Some(leader) } = refusal {
-                    left.extend(address(&endpoint, leader, global));
+                    candidates.extend(address(&endpoint, leader, global));
                 }
-                troubles.push(format!("{endpoint}: {refusal}"));
+                errors.push(format!("{endpoint}: {refusal}"));
             }
             Ok(response) => return Ok((endpoint, response)),
-            Err(AskError::NotDelivered(error)) => troubles.push(format!("{endpoint}: {error}")),
+            Err(AskError::NotDelivered(error)) => errors.push(format!("{endpoint}: {error}")),
             // The command may have taken effect. Another member could carry it out a second time.
             Err(AskError::NoAnswer(error)) => {
                 let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
@@ -43,7 +43,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
         }
         tried.push(endpoint);
     }
-    Err(CommandError::new(Exit::Unreachable, format!("no leader was found; {}", troubles.join("; "))))
+    Err(CommandError::new(Exit::Unreachable, format!("no leader was found; {}", errors.join("; "))))
 }
 
 /// The client address of `node`, as the member at `endpoint` knows it.

@@ -1,6 +1,6 @@
 //! The program `ios`: server, client and operator's tools in one.
 //!
-//! Answers go to stdout, notices and errors to stderr. The exit code tells scripts the outcome ([`exit::Exit`]).
+//! Answers go to stdout, notices and errors to stderr. The exit code reports the outcome to scripts ([`exit::Exit`]).
 //!
 //! It is a library only so that `ios-chaos` can share the public modules. Applications use `iosdb-client`.
 
@@ -56,11 +56,11 @@ pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
     let arguments = Arguments::read();
-    let exit = run(arguments).unwrap_or_else(|failure| {
-        if !failure.message.is_empty() {
-            output::notice(format_args!("ios: {failure}"));
+    let exit = run(arguments).unwrap_or_else(|error| {
+        if !error.message.is_empty() {
+            output::notice(format_args!("ios: {error}"));
         }
-        failure.exit
+        error.exit
     });
     nonblocking_output::finish();
     exit.into()
@@ -97,7 +97,7 @@ fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, CommandErro
         Command::Bench(Bench::Put(put)) => bench::put(&global, &put),
         Command::Bench(Bench::Run(run)) => bench::run(&global, &run),
         Command::Bench(Bench::Sweep(sweep)) => bench::sweep(&global, &sweep),
-        Command::Quorum(asked) => quorum::run(&global, &asked),
+        Command::Quorum(arguments) => quorum::run(&global, &arguments),
         Command::Config(config) => config::command::run(&global, &config),
         Command::Inspect { data } => inspect::inspect(&global, &data),
         Command::Fsck { data } => inspect::fsck(&global, &data),

@@ -11,7 +11,7 @@ use crate::{
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_client::{ChangeError, Changed, Operator, driver::ask_status};
 use iosdb_core::{
-    Addresses, Disk, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span, message::Role,
+    Addresses, DiskNonce, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
 };
 use std::{collections::BTreeMap, fmt::Display};
 
@@ -139,7 +139,7 @@ pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String>
             format!("{id}: disk {} replaces disk {}, which may be destroyed", short(new.nonce), short(old.nonce))
         }
         (Some(_), Some(_)) if edit.add.contains(id) => format!("{id} is a member already"),
-        (Some(_), Some(Disk { addresses, .. })) => {
+        (Some(_), Some(RosterDisk { addresses, .. })) => {
             format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
         }
     };
@@ -156,7 +156,7 @@ pub fn short(disk: DiskNonce) -> String {
 /// One disk in the list.
 struct Row<'a> {
     id: NodeId,
-    disk: &'a Disk,
+    disk: &'a RosterDisk,
     role: &'static str,
     /// How many committed entries it lacks, if that is known.
     lag: Option<u64>,
@@ -195,20 +195,21 @@ fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> imp
 
 impl Row<'_> {
     fn cells(&self) -> Vec<String> {
-        let Disk { nonce, addresses, silent, .. } = self.disk;
-        let heard = silent.map(|silent| match silent.0 / Span::secs(1).0 {
+        let RosterDisk { nonce, addresses, silent, .. } = self.disk;
+        let last_contact = silent.map(|silent| match silent.0 / Span::secs(1).0 {
             0 => "now".to_owned(),
             seconds @ ..120 => format!("{seconds} s ago"),
             seconds @ ..7200 => format!("{} min ago", seconds / 60),
             seconds => format!("{} h ago", seconds / 3600),
         });
-        let known = [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), heard];
+        let known =
+            [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), last_contact];
         let known = known.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
         [self.id.to_string(), short(*nonce), self.role.to_owned()].into_iter().chain(known).collect()
     }
 
     fn json(&self) -> serde_json::Value {
-        let Disk { nonce, addresses: Addresses { peer, client, etcd }, silent, .. } = self.disk;
+        let RosterDisk { nonce, addresses: Addresses { peer, client, etcd }, silent, .. } = self.disk;
         serde_json::json!({
             "id": self.id.0, "disk": nonce.to_string(), "role": self.role, "peer": peer, "client": client, "etcd": etcd,
             "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),

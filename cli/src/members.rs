@@ -19,11 +19,11 @@ use iosdb_net::{
 use iosdb_server::{Directory, Owner};
 use std::{collections::BTreeSet, io, net::UdpSocket, path::Path};
 
-/// Longest wait for one member, so that one that hangs does not delay the command.
+/// The timeout per member, so that a hung member does not block the command.
 const REPORT_TIMEOUT: Span = Span::secs(2);
 
 /// A member, or an address at which one is expected.
-pub struct Member {
+pub struct PolledMember {
     /// Its address for clients, as `host:port`.
     pub endpoint: String,
     /// The member that answered, or the one that other members know at this address.
@@ -33,7 +33,7 @@ pub struct Member {
     /// Duration of the request.
     pub took: Span,
     /// How far its clock is ahead of this machine's, in nanoseconds. The error is at most half of `took`.
-    pub ahead_ns: i64,
+    pub clock_offset_ns: i64,
     /// Whether a process accepted the connection, even if it did not answer as a member.
     pub is_connected: bool,
     /// How it was started, if it or another member reports that.
@@ -53,13 +53,13 @@ pub struct StartInfo {
 impl StartInfo {
     fn of(launch: &Launch, endpoint: &str) -> Self {
         // Two machines can have the same host name. But only an address of this machine can be bound.
-        let is_local = names::resolve(endpoint).is_ok_and(|at| UdpSocket::bind((at.ip(), 0)).is_ok());
+        let is_local = names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_here = is_local && launch.machine == machine();
         let is_blank = is_here && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
         Self { launch: launch.clone(), is_here, is_blank }
     }
 
-    /// The command that starts it from this shell. Root runs no member in the directory of another user.
+    /// The command that starts it from this shell. Root must not run a member in the directory of another user.
     pub fn command(&self) -> String {
         let Launch { start, data, .. } = &self.launch;
         let owner = (self.is_here && !is_service(start)).then(|| Owner::other_than_root(Path::new(data))).flatten();
@@ -69,24 +69,24 @@ impl StartInfo {
 
 /// Asks all members for their reports: first at the endpoints of the command line, then at further addresses that the
 /// reports name.
-pub fn ask_all(global: &Global) -> Result<Vec<Member>, CommandError> {
+pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     let endpoints = endpoints(global)?;
     let timeout = global.timeout.min(REPORT_TIMEOUT);
     let mut members = ask_each(endpoints, timeout);
     let others = unasked_addresses(&members);
     members.extend(ask_each(others, timeout));
-    let known: Vec<(NodeId, String)> = addresses(&members).map(|(node, at)| (*node, at.clone())).collect();
+    let known: Vec<(NodeId, String)> = addresses(&members).map(|(node, address)| (*node, address.clone())).collect();
     for member in members.iter_mut().filter(|member| member.node.is_none()) {
-        member.node = known.iter().find(|(_, at)| *at == member.endpoint).map(|(node, _)| *node);
+        member.node = known.iter().find(|(_, address)| *address == member.endpoint).map(|(node, _)| *node);
     }
-    // Drop silent addresses of members that answered at another address.
-    let heard: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
-    members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !heard.contains(&node)));
+    // Drop unresponsive addresses of members that answered at another address.
+    let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
+    members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
     // After a change of the configuration, a file may still list the addresses of removed members.
-    if leader(&members).and_then(Member::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
+    if leader(&members).and_then(PolledMember::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
         members.retain(|member| member.node.is_some());
     }
-    if heard.is_empty()
+    if responders.is_empty()
         && let Some(file) = global.config.as_deref().and_then(|path| ClusterFile::load(path).ok())
     {
         for member in &mut members {
@@ -100,7 +100,7 @@ pub fn ask_all(global: &Global) -> Result<Vec<Member>, CommandError> {
 }
 
 /// How a member was started, from its own report or that of another member.
-fn find_start(members: &[Member], member: &Member) -> Option<StartInfo> {
+fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
     let node = member.node?;
     let others = members.iter().filter_map(|other| other.answer.as_ref().ok());
     let mut reports = member.answer.as_ref().ok().into_iter().chain(others);
@@ -109,50 +109,52 @@ fn find_start(members: &[Member], member: &Member) -> Option<StartInfo> {
 }
 
 /// The client addresses of members in all reports.
-pub fn addresses(members: &[Member]) -> impl Iterator<Item = (&NodeId, &String)> {
+pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &String)> {
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// Addresses not asked yet of members that have not answered. Some come from the configurations of other members, some
-/// from the members themselves, which send their address when they connect to each other.
-fn unasked_addresses(members: &[Member]) -> Vec<String> {
-    let heard: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
+/// Untried addresses of members that have not answered. Some come from the configurations of other members, some from
+/// the members themselves, which send their address when they connect to each other.
+fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
+    let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
     let launches = reports.flat_map(|report| &report.launches).map(|(node, launch)| (node, &launch.client));
-    let missing = addresses(members)
-        .chain(launches.filter(|(_, at)| is_address(at)))
-        .filter(|(node, at)| !heard.contains(node) && members.iter().all(|member| member.endpoint != **at));
-    missing.map(|(_, at)| at.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    let missing =
+        addresses(members).chain(launches.filter(|(_, address)| is_address(address))).filter(|(node, address)| {
+            !responders.contains(node) && members.iter().all(|member| member.endpoint != **address)
+        });
+    missing.map(|(_, address)| address.clone()).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Asks all endpoints at the same time, each from its own thread.
-fn ask_each(endpoints: Vec<String>, timeout: Span) -> Vec<Member> {
+fn ask_each(endpoints: Vec<String>, timeout: Span) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
-        let asked: Vec<_> = endpoints.into_iter().map(|at| scope.spawn(move || Member::ask(at, timeout))).collect();
-        asked.into_iter().map(|member| member.join().expect("asking does not panic")).collect()
+        let threads: Vec<_> =
+            endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::ask(address, timeout))).collect();
+        threads.into_iter().map(|member| member.join().expect("asking does not panic")).collect()
     })
 }
 
-impl Member {
+impl PolledMember {
     fn ask(endpoint: String, timeout: Span) -> Self {
         let mut clock = Clock::default();
-        let (begun, begun_ns): (Time, u64) = (clock.now(), unix_ns());
+        let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
         let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Admin::Report), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {
             Ok(ClientResponse::Report { report, .. }) => Ok(*report),
             Ok(ClientResponse::Refused { refusal, .. }) => Err(refusal.to_string()),
             Ok(_) => Err("unexpected answer".to_owned()),
-            Err(error) => Err(plain(&error.into())),
+            Err(error) => Err(without_errno(&error.into())),
         };
-        let took = clock.now().since(begun);
-        let middle_ns = begun_ns + took.0 / 2;
-        let ahead_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(middle_ns) as i64);
+        let took = clock.now().since(started);
+        let middle_ns = started_ns + took.0 / 2;
+        let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(middle_ns) as i64);
         let node = answer.as_ref().ok().map(|report| report.status.node);
-        Self { endpoint, node, answer, took, ahead_ns, is_connected, start: None }
+        Self { endpoint, node, answer, took, clock_offset_ns, is_connected, start: None }
     }
 
-    /// Whether its address answers as another kind of port.
+    /// Whether the endpoint answers, but is not a client port.
     pub fn has_wrong_port(&self) -> bool {
         self.answer.as_ref().is_err_and(|error| error.starts_with(WRONG_PORT))
     }
@@ -178,27 +180,27 @@ impl Member {
     }
 }
 
-/// The text of an error without its number.
-fn plain(error: &io::Error) -> String {
+/// The text of an error without its errno.
+fn without_errno(error: &io::Error) -> String {
     let text = error.to_string();
     text.split_once(" (os error ").map_or_else(|| text.clone(), |(words, _)| words.to_lowercase())
 }
 
 /// The states of all members that answered.
-pub fn statuses(members: &[Member]) -> impl Iterator<Item = &Status> {
-    members.iter().filter_map(Member::status)
+pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
+    members.iter().filter_map(PolledMember::status)
 }
 
 /// The leader of this cluster. If several members claim to lead, the one with the highest view.
-pub fn leader_of(members: &[Member], cluster: ClusterId) -> Option<&Member> {
+pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&PolledMember> {
     let leads = |status: &&Status| status.role == Role::Leader && status.cluster == Some(cluster);
-    let view = |member: &&Member| member.status().filter(leads).map(|status| status.view);
+    let view = |member: &&PolledMember| member.status().filter(leads).map(|status| status.view);
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }
 
 /// The leader of the cluster to which most members belong; if two have equally many, that of the first member.
-pub fn leader(members: &[Member]) -> Option<&Member> {
+pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     let clusters: Vec<ClusterId> = statuses(members).filter_map(|status| status.cluster).collect();
-    let alike = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
-    leader_of(members, *clusters.iter().rev().max_by_key(alike)?)
+    let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
+    leader_of(members, *clusters.iter().rev().max_by_key(member_count)?)
 }

@@ -13,9 +13,9 @@ use std::{
 
 const BUFFER_MAX: usize = 1 << 20;
 /// How long the process waits for its last lines to be written before it exits.
-const FINISH_WITHIN: Duration = Duration::from_secs(1);
-/// Pause before the next attempt if another process has made the descriptor non-blocking.
-const RETRY_AFTER: Duration = Duration::from_millis(10);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Retry delay if another process has made the descriptor non-blocking.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Stream> = OnceLock::new();
 static STDERR: OnceLock<Stream> = OnceLock::new();
@@ -23,18 +23,18 @@ static STDERR: OnceLock<Stream> = OnceLock::new();
 /// The buffer of one output stream.
 #[derive(Debug, Default)]
 pub struct Stream {
-    state: Mutex<State>,
+    state: Mutex<Buffer>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct Buffer {
     waiting: Vec<u8>,
     dropped: u64,
     is_writing: bool,
 }
 
-impl State {
+impl Buffer {
     fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.dropped == 0 && !self.is_writing
     }
@@ -60,9 +60,9 @@ pub fn stderr() -> Option<&'static Stream> {
     STDERR.get()
 }
 
-/// Waits until all lines are written, but no longer than [`FINISH_WITHIN`] for each stream.
+/// Waits until all lines are written, but no longer than [`FLUSH_TIMEOUT`] for each stream.
 pub fn finish() {
-    [stderr(), stdout()].into_iter().flatten().for_each(|stream| stream.finish(FINISH_WITHIN));
+    [stderr(), stdout()].into_iter().flatten().for_each(|stream| stream.finish(FLUSH_TIMEOUT));
 }
 
 /// Calls [`finish`] and exits. Any thread may do this.
@@ -101,13 +101,13 @@ impl Stream {
         }
     }
 
-    fn finish(&self, within: Duration) {
+    fn finish(&self, timeout: Duration) {
         // After a timeout the remaining lines are lost.
-        drop(self.changed.wait_timeout_while(self.lock(), within, |state| !state.is_idle()));
+        drop(self.changed.wait_timeout_while(self.lock(), timeout, |state| !state.is_idle()));
     }
 
     /// Ignores poisoning: no code that holds the lock can panic half-way through a change.
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, Buffer> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -119,7 +119,7 @@ fn write_to(mut to: impl Write, mut bytes: &[u8]) {
             Ok(0) => return,
             Ok(written) => bytes = &bytes[written..],
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::park_timeout(RETRY_AFTER),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => thread::park_timeout(RETRY_DELAY),
             Err(_) => return,
         }
     }

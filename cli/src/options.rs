@@ -152,7 +152,7 @@ fn read_mode(text: &str) -> Result<ReadMode, String> {
     }
 }
 
-/// Parses a duration, which may be zero. A number alone counts seconds.
+/// Parses a duration, which may be zero. A bare number means seconds.
 pub fn span_or_zero(text: &str) -> Result<Span, String> {
     units::duration_or_seconds(text).map_err(|error| error.to_string())
 }
@@ -165,7 +165,7 @@ pub fn span(text: &str) -> Result<Span, String> {
     }
 }
 
-/// Parses the time to live of a lease. The store would change one that is out of its bounds in silence.
+/// Parses the time to live of a lease. The store would silently clamp an out-of-range value.
 pub fn ttl(text: &str) -> Result<Span, String> {
     Some(span(text)?)
         .filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl))

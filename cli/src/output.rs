@@ -1,10 +1,10 @@
 //! Printing: answers on stdout, notices for people on stderr, tables and short durations.
 //!
 //! `println!` and `eprintln!` panic when a write fails. Here a closed pipe ends the command silently, and a full disk
-//! under a log file does not keep a member from running on.
+//! under a log file does not stop a member.
 //!
-//! Keys and values may hold any bytes, and a terminal obeys some of them. So all output to a terminal is escaped here,
-//! whichever command prints it. Pipes and files get the exact bytes.
+//! Keys and values may hold any bytes, and a terminal interprets some of them as control sequences. So all output to a
+//! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -58,7 +58,7 @@ pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
     escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
 }
 
-/// Prints bytes on stdout. If the reader of a pipe has gone, the error has no message, so the command ends silently.
+/// Prints bytes on stdout. On a broken pipe, the error has no message, so the command ends silently.
 pub fn data(bytes: &[u8]) -> Result<(), CommandError> {
     let bytes = &*escaped_if(&STDOUT_IS_TERMINAL, bytes, &['\n', '\t']);
     if let Some(stdout) = nonblocking_output::stdout() {
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_a_terminal_obeys_is_escaped_and_json_stays_valid() {
+    fn control_characters_are_escaped_and_json_stays_valid() {
         assert_eq!(escaped(b"\x1b[2J\0\r\n\xff\xc3", &[]), r"\x1b[2J\x00\r\n\xff\xc3");
         assert_eq!(escaped("\"\u{e9}\" \\ \u{65e5}\n".as_bytes(), &['\n']), "\"\u{e9}\" \\ \u{65e5}\n");
         let value = serde_json::Value::from("\u{1b}\u{7f}\u{9b}\u{202e}");
@@ -132,8 +132,8 @@ mod tests {
     }
 
     #[test]
-    fn lengths_of_time_are_short() {
-        let said = [0, 31_001, 2_014_310, 98_929_415, 3_000_000_000].map(|ns| format_span(Span(ns)));
-        assert_eq!(said, ["0us", "32us", "2.0ms", "98.9ms", "3.0s"]);
+    fn durations_are_formatted_compactly() {
+        let formatted = [0, 31_001, 2_014_310, 98_929_415, 3_000_000_000].map(|ns| format_span(Span(ns)));
+        assert_eq!(formatted, ["0us", "32us", "2.0ms", "98.9ms", "3.0s"]);
     }
 }

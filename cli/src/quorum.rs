@@ -20,12 +20,12 @@ pub struct Quorum {
     pub nodes: u8,
 }
 
-pub fn run(global: &Global, asked: &Quorum) -> Result<Exit, CommandError> {
-    let wrong = |error| CommandError::new(Exit::Usage, format!("{error}"));
-    let spec: QuorumSpec = asked.spec.parse().map_err(wrong)?;
-    let members = (0..asked.nodes).map(NodeId).collect();
-    let system = QuorumSystem::new(&spec, members).map_err(wrong)?;
-    let report = Report::new(&spec, &system);
+pub fn run(global: &Global, arguments: &Quorum) -> Result<Exit, CommandError> {
+    let invalid = |error| CommandError::new(Exit::Usage, format!("{error}"));
+    let spec: QuorumSpec = arguments.spec.parse().map_err(invalid)?;
+    let members = (0..arguments.nodes).map(NodeId).collect();
+    let system = QuorumSystem::new(&spec, members).map_err(invalid)?;
+    let report = QuorumReport::new(&spec, &system);
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(report.to_json()),
         Format::Table | Format::Wide => data(report.to_table().as_bytes()),
@@ -34,10 +34,10 @@ pub fn run(global: &Global, asked: &Quorum) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-struct Report {
+struct QuorumReport {
     spec: QuorumSpec,
     phases: [Phase; 2],
-    /// Batches of a thousand that each member stores, if the leader uses all minimal phase 2 quorums in turn.
+    /// The share of batches that each member stores, per mille, if the leader uses all minimal phase 2 quorums in turn.
     load: Vec<(NodeId, usize)>,
 }
 
@@ -51,11 +51,11 @@ struct Phase {
     survives: (usize, usize),
 }
 
-impl Report {
+impl QuorumReport {
     fn new(spec: &QuorumSpec, system: &QuorumSystem) -> Self {
         let members = system.members();
-        let phase2 = smallest(members, |nodes| system.has_phase2_quorum(nodes));
-        let phase1 = smallest(members, |nodes| system.has_phase1_quorum(nodes));
+        let phase2 = minimal_quorums(members, |nodes| system.has_phase2_quorum(nodes));
+        let phase1 = minimal_quorums(members, |nodes| system.has_phase1_quorum(nodes));
         let stored = |node: NodeId| phase2.iter().filter(|quorum| quorum.contains(node)).count();
         let load = members.iter().map(|node| (node, stored(node) * 1000 / phase2.len())).collect();
         let phases = [
@@ -112,10 +112,10 @@ impl Report {
 }
 
 impl Phase {
-    fn new(name: &'static str, members: NodeSet, smallest: &[NodeSet], suffices: impl Fn(NodeSet) -> bool) -> Self {
+    fn new(name: &'static str, members: NodeSet, smallest: &[NodeSet], is_quorum: impl Fn(NodeSet) -> bool) -> Self {
         let least = smallest.iter().map(|quorum| quorum.len()).min().expect("a checked system has quorums");
         let most = smallest.iter().map(|quorum| quorum.len()).max().expect("a checked system has quorums");
-        let fatal = members.subsets().filter(|failed| !suffices(members.difference(*failed)));
+        let fatal = members.subsets().filter(|failed| !is_quorum(members.difference(*failed)));
         let fewest_fatal =
             fatal.map(|failed| failed.len()).min().expect("no quorum is left when all members have failed");
         let survives = (fewest_fatal - 1, members.len() - least);
@@ -124,9 +124,9 @@ impl Phase {
 }
 
 /// All minimal quorums: sets that stop being a quorum if any one member is removed.
-fn smallest(members: NodeSet, suffices: impl Fn(NodeSet) -> bool) -> Vec<NodeSet> {
-    let needed = |set: NodeSet| set.iter().all(|node| !suffices(set.without(node)));
-    members.subsets().filter(|set| suffices(*set) && needed(*set)).collect()
+fn minimal_quorums(members: NodeSet, is_quorum: impl Fn(NodeSet) -> bool) -> Vec<NodeSet> {
+    let needed = |set: NodeSet| set.iter().all(|node| !is_quorum(set.without(node)));
+    members.subsets().filter(|set| is_quorum(*set) && needed(*set)).collect()
 }
 
 fn percent(per_mille: usize) -> String {
@@ -141,11 +141,11 @@ mod tests {
     fn check(spec: &str, nodes: u8, expect: Expect) {
         let spec = spec.parse().unwrap();
         let system = QuorumSystem::new(&spec, (0..nodes).map(NodeId).collect()).unwrap();
-        expect.assert_eq(&Report::new(&spec, &system).to_table());
+        expect.assert_eq(&QuorumReport::new(&spec, &system).to_table());
     }
 
     #[test]
-    fn counting_systems_bear_load_evenly() {
+    fn fixed_quorums_spread_load_evenly() {
         check(
             "fixed:2",
             5,
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heavy_member_is_in_most_quorums_and_is_missed_most() {
+    fn heavy_member_dominates_weighted_quorums() {
         check(
             "weighted:3,1,1,1/q2=4/q1=3",
             4,
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grid_survives_whole_columns_and_not_one_of_each() {
+    fn grid_fault_tolerance_depends_on_which_members_fail() {
         check(
             "grid:2x3",
             6,
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_of_different_sizes_are_told_apart() {
+    fn explicit_quorums_report_a_size_range() {
         check(
             "explicit:q2=0+1,0+2+3,0+1+2/q1=0,1+2,1+3",
             4,

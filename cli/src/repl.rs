@@ -21,7 +21,7 @@ use iosdb_store::{
     split_rewrites,
     text::{self, VERBS, Verb},
 };
-use programs::{Interrupts, Line};
+use programs::{Interrupts, ParsedLine};
 use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};
 use std::{
     io::{self, BufRead, IsTerminal, Read},
@@ -32,7 +32,7 @@ const PROMPT: &str = "Enter command: ";
 const HISTORY: &str = ".ios_history";
 /// Longest line in a pipe, in bytes. This is more than a request can hold.
 const LINE_MAX: u64 = 8 << 20;
-/// Longest wait for each page of keys to complete. The line cannot be edited meanwhile.
+/// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
 /// Runs until the input ends. In a pipe the exit code is that of the worst line; on a terminal it does not depend on
@@ -62,23 +62,23 @@ enum LineOutcome {
 
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their answers.
-    fn answer(&mut self, typed: &str) -> Result<LineOutcome, CommandError> {
+    fn answer(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
         // Ios prints its advice with the name of the program, and people paste it.
-        let typed = typed.strip_prefix("ios ").unwrap_or(typed);
-        let (first, rest) = typed.trim().split_once(' ').unwrap_or((typed.trim(), ""));
-        let parsed = text::parse_line(typed);
+        let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
+        let (first, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
+        let parsed = text::parse_line(input_line);
         let other = match (first.to_lowercase().as_str(), rest.trim()) {
             ("", _) => return Ok(LineOutcome::Done),
             ("exit" | "quit", "") => return Ok(LineOutcome::End),
-            ("help" | "?", "" | "help" | "exit" | "quit") => Some(Line::Help(help())),
+            ("help" | "?", "" | "help" | "exit" | "quit") => Some(ParsedLine::Help(help())),
             ("help" | "?", "if") => programs::read("txn --help", false),
             ("help" | "?", command) => programs::read(&format!("{command} --help"), false),
-            _ => programs::read(typed.trim(), parsed.is_ok()),
+            _ => programs::read(input_line.trim(), parsed.is_ok()),
         };
         match other {
-            Some(Line::Help(text)) => return line(text).map(|()| LineOutcome::Done),
-            Some(Line::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
-            Some(Line::Program(program)) => {
+            Some(ParsedLine::Help(text)) => return line(text).map(|()| LineOutcome::Done),
+            Some(ParsedLine::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
+            Some(ParsedLine::Program(program)) => {
                 let exit = program.run(self.global, &self.interrupts)?;
                 return Ok(if exit == Exit::Ok { LineOutcome::Done } else { LineOutcome::Failed(exit) });
             }
@@ -108,9 +108,9 @@ impl Interpreter<'_> {
         loop {
             let answer = match self.connection.ask(access, request.clone()) {
                 Ok(answer) => answer,
-                Err(failure) => {
-                    text.extend_from_slice(failure.message.as_bytes());
-                    return Ok(LineOutcome::Failed(failure.exit));
+                Err(error) => {
+                    text.extend_from_slice(error.message.as_bytes());
+                    return Ok(LineOutcome::Failed(error.exit));
                 }
             };
             let revision = *revision.get_or_insert(answer.revision);
@@ -161,15 +161,15 @@ fn piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     let mut input = io::stdin().lock();
     let (mut worst, mut failed, mut first) = (Exit::Ok, 0, 0);
     for number in 1.. {
-        let mut typed = Vec::new();
-        let read = input.by_ref().take(LINE_MAX).read_until(b'\n', &mut typed);
+        let mut input_line = Vec::new();
+        let read = input.by_ref().take(LINE_MAX).read_until(b'\n', &mut input_line);
         let length = read.map_err(|error| CommandError::system("read standard input", error))?;
         if length as u64 == LINE_MAX {
             return Err(CommandError::new(Exit::Usage, format!("line {number} is longer than {LINE_MAX} bytes")));
         }
-        let outcome = match String::from_utf8(typed) {
+        let outcome = match String::from_utf8(input_line) {
             _ if length == 0 => LineOutcome::End,
-            Ok(typed) => interpreter.answer(&typed)?,
+            Ok(input_line) => interpreter.answer(&input_line)?,
             Err(_) => {
                 line("Invalid command: the line is not UTF-8; `ios put KEY --file FILE` writes any bytes")?;
                 LineOutcome::Failed(Exit::Usage)
@@ -207,8 +207,8 @@ fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> 
     line(greeting())?;
     loop {
         match editor.readline(PROMPT) {
-            Ok(typed) => {
-                if matches!(interpreter.answer(&typed)?, LineOutcome::End) {
+            Ok(input_line) => {
+                if matches!(interpreter.answer(&input_line)?, LineOutcome::End) {
                     break;
                 }
             }

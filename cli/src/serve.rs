@@ -28,9 +28,9 @@ use std::{
     time::Duration,
 };
 
-/// Longest time for a clean stop, in which the member transfers its leadership and finishes open requests. It takes
-/// longer only if the disk hangs. Many service managers kill a process after 30 s.
-const STOP_WITHIN: Duration = Duration::from_secs(20);
+/// The timeout of a graceful shutdown, in which the member transfers its leadership and finishes open requests. It
+/// takes longer only if the disk hangs. Many service managers kill a process after 30 s.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
     let file = file(global)?;
@@ -45,7 +45,8 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     Ok(Exit::Ok)
 }
 
-/// Runs a command that writes into a data directory once. If root does that for another user, says who has the files.
+/// Runs a command that writes into a data directory once. If root does that for another user, prints the owner of the
+/// files.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
         notice(format_args!("the files in {} belong to {owner}, like the directory around them", data.display()));
@@ -53,7 +54,7 @@ pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerErr
     Ok(())
 }
 
-/// Runs a member until it is told to stop, or until a fault ends it.
+/// Runs a member until shutdown or a fatal fault.
 pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let mut file = file(global)?;
     let id = member_id(&file, &serve.member, global)?;
@@ -61,7 +62,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let listen = Listen { peer, client, http, etcd, metrics };
     file.listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
     exit_on_panic();
-    // Before the start, which may take long: process 1 of a container ignores signals without a handler.
+    // Handlers are installed before the start, which may be slow: PID 1 of a container ignores unhandled signals.
     let stopper = Arc::new(OnceLock::new());
     stop_on_signals(stopper.clone())?;
     if serve.until_eof {
@@ -92,10 +93,10 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
             warn_of_new_cluster(&file, id, &data);
         }
     } else if let Some(running) = join.filter(|_| Directory::is_joining(&data)) {
-        // The log may not have told this disk the present addresses yet.
+        // This disk's log may not contain the current addresses yet.
         match member::roster_at(&running, global.timeout) {
             Ok(roster) => file.add_members(id, &roster),
-            Err(failure) => tracing::warn!("only the members in the configuration file are known: {failure}"),
+            Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
         }
     }
     warn_if_readable(&data);
@@ -111,7 +112,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     exit_of(end, &file, &command)
 }
 
-/// The exit code of a member that has ended, or its error with the command that helps.
+/// The exit code of a member that has ended, or its error with a suggested command.
 fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<Exit, CommandError> {
     match end {
         End::Stopped => Ok(Exit::Ok),
@@ -120,12 +121,12 @@ fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<E
             Ok(Exit::Ok)
         }
         End::Fenced(fault) => {
-            let mut failure = CommandError::fence(&fault);
+            let mut error = CommandError::fence(&fault);
             if matches!(fault, Fault::Disk { .. }) {
-                failure.message.extend(command.text().map(|text| format!(": {text}")));
+                error.message.extend(command.text().map(|text| format!(": {text}")));
             }
-            failure.message.extend(new_disk::advice::after_fence(&fault, file, command));
-            Err(failure)
+            error.message.extend(new_disk::advice::after_fence(&fault, file, command));
+            Err(error)
         }
         End::Poll(error) => Err(CommandError::system("wait for events", error)),
     }
@@ -140,8 +141,8 @@ fn warn_if_readable(data: &Path) {
     }
 }
 
-/// Warns that a member without a configuration bootstraps a cluster of its own. A user who wanted to restart a member may
-/// have forgotten `--config`.
+/// Warns that a member without a configuration bootstraps a cluster of its own. A user who wanted to restart a member
+/// may have forgotten `--config`.
 fn warn_of_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
     let client = file.member(id).expect("checked by the caller").listens_for_clients();
     tracing::warn!(
@@ -151,7 +152,7 @@ fn warn_of_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
     );
 }
 
-/// Adds the complete command that helps to the error of a member that does not start.
+/// Adds a suggested command to a startup error.
 fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> CommandError {
     use DirectoryError::{Blank, Formatted, Missing};
     // Only an unfinished restore leaves a snapshot in a directory that counts as blank.
@@ -174,30 +175,32 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     let is_new = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
     let replacement =
         new_disk::advice::after_start(&error, file, command).or_else(|| ownership_advice(&error, command));
-    let mut failure = CommandError::server(error);
+    let mut error = CommandError::server(error);
     if is_new && command.config.is_none() {
-        failure.message += ", and without --config its cluster has one member";
+        error.message += ", and without --config its cluster has one member";
     }
-    failure.message.extend(next.into_iter().flat_map(|next| [": ".to_owned(), next]));
-    failure.message.extend(replacement);
-    failure
+    error.message.extend(next.into_iter().flat_map(|next| [": ".to_owned(), next]));
+    error.message.extend(replacement);
+    error
 }
 
 /// Lines to append to the error of a process that runs as another user than the data directory needs.
 fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<String> {
     let data = quoted(&absolute_text(command.data)?);
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-    let take = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
+    let chown_command = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
     match error {
         ServerError::Directory(DirectoryError::OtherOwner { owner, .. }) => Some(format!(
             "\nIf systemd runs this member, use its service, such as:\n  systemctl restart ios\nOtherwise run it as \
-             {owner}:\n  {}\nOnly if root is to run it from now on:\n  {take}",
+             {owner}:\n  {}\nOnly if root is to run it from now on:\n  {chown_command}",
             as_user(*owner, &own_command())
         )),
         ServerError::Directory(DirectoryError::Unusable { error, .. })
             if error.kind() == io::ErrorKind::PermissionDenied && user != 0 =>
         {
-            Some(format!("\nIf this user is to run the member, give it the data directory, as root:\n  {take}"))
+            Some(format!(
+                "\nIf this user is to run the member, give it the data directory, as root:\n  {chown_command}"
+            ))
         }
         _ => None,
     }
@@ -254,11 +257,11 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
     if file.member(id).is_some() {
         return Ok(id);
     }
-    let whose = match &global.config {
+    let source = match &global.config {
         Some(path) => format!("{} lists", path.display()),
         None => "choose a configuration with --config; the built-in one has only member".to_owned(),
     };
-    let mut message = format!("there is no member {}: {whose} {}", id.0, known.join(", "));
+    let mut message = format!("there is no member {}: {source} {}", id.0, known.join(", "));
     if global.config.is_some() {
         message += ". A new member needs a [[member]] of its own there";
     }
@@ -285,7 +288,8 @@ fn exit_on_panic() {
     }));
 }
 
-/// Stops the member cleanly. Ends the process at once if the member has not started yet, or does not stop in time.
+/// Shuts the member down gracefully. Exits immediately if the member has not started yet, or after the shutdown
+/// timeout.
 fn stop(server: &OnceLock<Stopper>) {
     let Some(stopper) = server.get() else {
         tracing::info!("stopped before the member had started");
@@ -294,17 +298,17 @@ fn stop(server: &OnceLock<Stopper>) {
     stopper.stop();
     #[expect(clippy::disallowed_methods, reason = "this thread is there to wait")]
     let give_up = || {
-        std::thread::sleep(STOP_WITHIN);
+        std::thread::sleep(SHUTDOWN_TIMEOUT);
         notice("ios: the member does not stop, perhaps because its disk hangs; it is ended as in a crash");
         nonblocking_output::exit(Exit::Error as i32);
     };
-    if let Err(failure) = thread("stop timeout", give_up) {
-        notice(format_args!("ios: {failure}"));
+    if let Err(error) = thread("stop timeout", give_up) {
+        notice(format_args!("ios: {error}"));
     }
 }
 
-/// The first signal to stop ends the member cleanly, the second one at once. A signal to reload, which tools such as
-/// logrotate send to all members at the same time, must not end it.
+/// The first stop signal triggers a graceful shutdown, the second an immediate exit. Reload signals are ignored,
+/// because tools such as logrotate send them to all members at once.
 fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
     let mut is_stopping = false;
     signals::handle(&[signals::STOP, signals::RELOAD].concat(), move |signal| {

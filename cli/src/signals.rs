@@ -39,14 +39,14 @@ pub fn is_ignored(signal: i32) -> bool {
 /// Calls `handler` on a thread of its own for each of these signals, except for those that are ignored.
 pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), CommandError> {
     LazyLock::force(&HAS_TERMINAL);
-    let failure = |error| CommandError::system("handle signals", error);
-    let mut signals = Signals::new(signals.iter().filter(|signal| !is_ignored(**signal))).map_err(failure)?;
+    let to_error = |error| CommandError::system("handle signals", error);
+    let mut signals = Signals::new(signals.iter().filter(|signal| !is_ignored(**signal))).map_err(to_error)?;
     let run = move || signals.forever().for_each(handler);
-    thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(failure)
+    thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(to_error)
 }
 
-/// Whether a signal is meant to stop this program. SIGHUP is if there was a terminal that can hang up. Otherwise it
-/// comes from a reload of the service, which a standby has to survive.
+/// Whether a signal is meant to stop this program. SIGHUP counts only if the process had a terminal. Otherwise it comes
+/// from a reload of the service, which a standby has to survive.
 pub fn is_stop(signal: i32) -> bool {
     STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
@@ -57,14 +57,14 @@ pub fn name(signal: i32) -> &'static str {
 
 /// Ends this process as the signal does without a handler, so that a shell sees the cause.
 pub fn exit_by(signal: i32) -> ! {
-    // No signal ends process 1.
+    // Default signal actions do not apply to PID 1.
     if process::id() != 1 {
         let _ = emulate_default_handler(signal);
     }
     process::exit(128 + signal)
 }
 
-/// For commands that have nothing to clean up. As process 1 of a container, they would never get an unhandled signal.
+/// Exits on a stop signal, for commands that need no cleanup. PID 1 of a container never receives unhandled signals.
 pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
 }

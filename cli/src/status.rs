@@ -3,7 +3,7 @@
 use crate::{
     diagnosis::{Finding, diagnose},
     exit::{CommandError, Exit},
-    members::{Member, ask_all, statuses},
+    members::{PolledMember, ask_all, statuses},
     options::{Format, Global},
     output::{columns, data, format_span, line},
 };
@@ -16,18 +16,18 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let report = StatusReport { members: &members, findings: &findings };
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(report.to_json())?,
-        Format::Table => data(report.table(NARROW).as_bytes())?,
+        Format::Table => data(report.table(NARROW_COLUMNS).as_bytes())?,
         Format::Wide => data(report.table(HEADING.len()).as_bytes())?,
         Format::Simple => report.lines().iter().try_for_each(line)?,
     };
     Ok(verdict(&members, &findings))
 }
 
-/// The exit code. Coming problems do not count here.
-pub fn verdict(members: &[Member], findings: &[Finding]) -> Exit {
+/// The exit code. Warnings do not affect it.
+pub fn verdict(members: &[PolledMember], findings: &[Finding]) -> Exit {
     if members.iter().all(|member| member.answer.is_err()) {
         Exit::Unreachable
-    } else if findings.iter().any(|finding| finding.now) {
+    } else if findings.iter().any(|finding| finding.is_current) {
         Exit::Unhealthy
     } else {
         Exit::Ok
@@ -51,10 +51,10 @@ const HEADING: [&str; 14] = [
     "VERSION",
 ];
 /// Number of columns that fit a terminal of 80 characters.
-const NARROW: usize = 8;
+const NARROW_COLUMNS: usize = 8;
 
 struct StatusReport<'a> {
-    members: &'a [Member],
+    members: &'a [PolledMember],
     findings: &'a [Finding],
 }
 
@@ -85,7 +85,7 @@ impl StatusReport<'_> {
         self.members.iter().map(|member| self.row(member)).collect()
     }
 
-    fn row(&self, member: &Member) -> Vec<String> {
+    fn row(&self, member: &PolledMember) -> Vec<String> {
         let Ok(Report { status, host, .. }) = &member.answer else {
             let mut cells = vec![member.name(), member.endpoint.clone()];
             cells.resize(HEADING.len(), "?".to_owned());
@@ -121,14 +121,14 @@ impl StatusReport<'_> {
     }
 
     fn to_json(&self) -> Value {
-        let member = |(position, member): (usize, &Member)| {
+        let member = |(position, member): (usize, &PolledMember)| {
             let mut value = match &member.answer {
                 Ok(report) => self.report_to_json(report),
                 Err(error) => json!({ "error": error }),
             };
             value["address"] = member.endpoint.clone().into();
             let problem = self.problem(position);
-            value["problem"] = problem.map(|finding| finding.what.as_str()).into();
+            value["problem"] = problem.map(|finding| finding.description.as_str()).into();
             value["next_step"] = problem.map(|finding| finding.next_step.as_str()).into();
             value["commands"] = problem.map(|finding| finding.commands.as_slice()).unwrap_or_default().into();
             value
@@ -170,21 +170,21 @@ mod tests {
     use expect_test::expect;
     use iosdb_core::{NodeId, View};
 
-    fn judge(members: &[Member]) -> Exit {
+    fn exit_code(members: &[PolledMember]) -> Exit {
         verdict(members, &diagnose(members))
     }
 
     #[test]
-    fn a_healthy_cluster_needs_nothing() {
+    fn healthy_cluster_prints_only_the_table() {
         let members = [member(0, |_| ()), member(1, |_| ())];
-        assert_eq!(judge(&members), Exit::Ok);
+        assert_eq!(exit_code(&members), Exit::Ok);
         let report = StatusReport { members: &members, findings: &[] };
         expect![[r#"
             NODE  ADDRESS         ROLE      VIEW  LEADER  COMMITTED  APPLIED  LAG
             n0    127.0.0.1:8080  leader    1.n0  n0      10         10       0
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0
         "#]]
-        .assert_eq(&report.table(NARROW));
+        .assert_eq(&report.table(NARROW_COLUMNS));
         // Addresses and counters of a large cluster that has run for long.
         let far = |id| {
             let mut member = member(id, |report| {
@@ -196,18 +196,18 @@ mod tests {
             member
         };
         let members = [far(0), far(1), far(2)];
-        let table = StatusReport { members: &members, findings: &[] }.table(NARROW);
+        let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMNS);
         assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
         assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());
     }
 
     #[test]
     fn an_unreachable_cluster_is_not_reported_as_unhealthy() {
-        assert_eq!(judge(&[silent(0), silent(1)]), Exit::Unreachable);
+        assert_eq!(exit_code(&[silent(0), silent(1)]), Exit::Unreachable);
         let members = [silent(0), member(1, |report| report.status.reachable = vec![NodeId(1)])];
-        assert_eq!(judge(&members), Exit::Unhealthy);
+        assert_eq!(exit_code(&members), Exit::Unhealthy);
         let report = StatusReport { members: &members, findings: &diagnose(&members) };
-        let table = report.table(NARROW);
+        let table = report.table(NARROW_COLUMNS);
         let command = "start it again:\n         ios serve --id 0 --config /c/ios.toml --data /d/n0\n";
         assert!(table.contains(command), "{table}");
         assert_eq!(report.rows()[0][1..4], ["127.0.0.1:8080", "?", "?"]);
@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn future_problems_are_shown_but_do_not_change_the_exit_code() {
         let members = [member(0, |report| report.host.durable = false)];
-        assert_eq!(judge(&members), Exit::Ok);
-        let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW);
+        assert_eq!(exit_code(&members), Exit::Ok);
+        let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMNS);
         assert!(table.contains("soon   n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");
     }
 }

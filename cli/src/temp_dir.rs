@@ -20,7 +20,7 @@ pub fn create(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                 path = parent.join(format!("{name}-{pid}-{count}"));
             }
-            made => return made.map(|()| path.clone()).map_err(|error| failed(&path, error)),
+            created => return created.map(|()| path.clone()).map_err(|error| failed(&path, error)),
         }
     }
     unreachable!("one of the names is free")
@@ -31,10 +31,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_that_exists_is_never_taken() {
+    fn existing_directory_is_never_reused() {
         let parent = tempfile::tempdir().unwrap();
-        let made = [(); 3].map(|()| create(parent.path(), "ios-test").unwrap());
-        assert!(made[0] != made[1] && made[1] != made[2] && made[0] != made[2], "{made:?}");
+        let created = [(); 3].map(|()| create(parent.path(), "ios-test").unwrap());
+        assert!(created[0] != created[1] && created[1] != created[2] && created[0] != created[2], "{created:?}");
         assert!(create(&parent.path().join("missing"), "ios-test").is_err());
     }
 }

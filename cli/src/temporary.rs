@@ -11,7 +11,7 @@ use std::{
 /// The paths of all [`Temporary`] values. `None` until the thread for signals runs.
 static PATHS: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 
-/// Only for commands that do not handle signals themselves.
+/// A path that is removed on drop or on a signal. Only for commands that do not handle signals themselves.
 pub struct Temporary(PathBuf);
 
 impl Temporary {
@@ -21,7 +21,7 @@ impl Temporary {
         if paths.is_none() {
             signals::handle(&[signals::STOP, signals::RELOAD].concat(), |signal| remove_and_exit(signal))
                 .and_then(|()| signals::survive_file_size_limit())
-                .map_err(|failure| io::Error::other(failure.message))?;
+                .map_err(|error| io::Error::other(error.message))?;
         }
         let paths = paths.get_or_insert_default();
         let made = make(&path)?;

@@ -1,4 +1,4 @@
-//! The addresses of members, and their syntax, for everything that accepts one from a user.
+//! The addresses of members, and their syntax, as all user input is checked.
 
 use alloc::{format, string::String};
 use core::net::{Ipv6Addr, SocketAddr};
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 /// clients: safety does not depend on them, because every connection begins with a check of the other end.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Addresses {
-    /// For other members.
+    /// The address for other members.
     pub peer: Option<String>,
     pub client: Option<String>,
-    /// For clients of etcd.
+    /// The address for etcd clients.
     pub etcd: Option<String>,
 }
 
@@ -32,7 +32,7 @@ impl Addresses {
         [&self.peer, &self.client, &self.etcd].into_iter().flatten()
     }
 
-    /// Whether each of them is short and printable: see [`is_address`].
+    /// Whether each address is short and printable: see [`is_address`].
     pub fn are_valid(&self) -> bool {
         self.iter().all(|address| is_address(address))
     }

@@ -1,38 +1,38 @@
 //! Bootstraps a new cluster from the state of another one.
 //!
-//! To restore a backup, every first member of the new cluster formats its data directory with that state. Then the
-//! members meet and bootstrap their cluster as always, with a new id. The first leader proposes a *start*: a log entry
-//! with its time of day. Revisions, lease ids and session ids continue at [`first_number`] of that time.
+//! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
+//! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start*: a log
+//! entry with its time of day. Revisions, lease ids and session ids continue at [`first_number`] of that time.
 //!
 //! # Why it is safe
-//! - *No mixture.* Members that were restored from different backups, or some of them from none, refuse each other: see
-//!   [`crate::journal::Bootstrapping`]. A cluster exists only when all of its first members have met, so either all of them
-//!   have the same state, or there is no cluster.
+//! - *One backup.* Members refuse each other unless all were restored from the same backup: see
+//!   [`crate::journal::RestoreFormatter`]. A cluster exists only when all of its initial members have connected, so
+//!   either all of them have the same state, or there is no cluster.
 //! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
 //!   execute the same one, also after a crash. Several leaders may each propose a start. The first in the log counts,
 //!   and the others do nothing.
-//! - *Nothing before it.* A leader opens its window only when it has executed a start, and no member serves reads or
-//!   watches before it has. So no client sees a number of the old cluster as the current one.
-//! - *Nothing is given out twice.* Two restores share no state, but time passes between them. Each begins at the number
+//! - *No request before the start.* A leader opens its window only when it has executed a start, and no member serves
+//!   reads or watches until it has executed one. So no client sees a number of the old cluster as the current one.
+//! - *No number is issued twice.* Two restores share no state, but time passes between them. Each begins at the number
 //!   of microseconds since 1970, and a cluster counts more slowly than that on average. This relies on the clock of the
 //!   first leader.
-//! - *Nothing of the old cluster's clients is left.* Their sessions have ended, and their leases have new ids. Watches
-//!   and reads of old revisions are refused as compacted, because nobody knows what happened between.
+//! - *No old client state remains.* Old sessions have ended, and old leases have new ids. Watches
+//!   and reads of old revisions are refused as compacted, because the changes after the backup are unknown.
 
 use crate::{
     configuration::Configuration,
     history::ConfigurationHistory,
     ids::NodeId,
     interface::DiskAction,
-    journal::{Bootstrapping, Identity},
+    journal::{Identity, RestoreFormatter},
     options::SNAPSHOT_BLOCK_MAX,
     service::{
         Machine, Service, hash_words,
-        snapshot::{COUNT_MAX, Snapshotter},
+        snapshot::{SNAPSHOT_COUNTER_MAX, Snapshotter},
     },
 };
 
-pub use crate::service::origin::{DISTANCE, Origin, RestoredLeases, clock_number, first_number};
+pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, clock_number, first_number};
 
 /// Formats a data directory with the state of a backup. Yields the operations in their order; each must be durable
 /// before the next. The last one creates the identity.
@@ -41,13 +41,13 @@ pub struct Restoration<S> {
     machine: Machine<S>,
     snapshotter: Snapshotter,
     create: Option<DiskAction>,
-    /// `None` at the end.
-    bootstrap: Option<Bootstrapping>,
+    /// `None` after the last operation.
+    bootstrap: Option<RestoreFormatter>,
 }
 
 impl<S: Service> Restoration<S> {
     /// `state` is that of the backup. All members must have the same `leases`. `random` must be a random number.
-    /// Returns `None` if the state has counted so far that there is no room to go on.
+    /// Returns `None` if the state's counters are too close to overflow.
     pub fn new(
         node: NodeId,
         configuration: &Configuration,
@@ -57,7 +57,7 @@ impl<S: Service> Restoration<S> {
     ) -> Option<Self> {
         let mut machine = state.prepare_restore(leases);
         let [_, highest] = machine.origin().words();
-        if machine.applied().0.max(highest) >= COUNT_MAX / 2 {
+        if machine.applied().0.max(highest) >= SNAPSHOT_COUNTER_MAX / 2 {
             return None;
         }
         let origin = hash_words([machine.applied().0, machine.state_hash()]);
@@ -65,7 +65,7 @@ impl<S: Service> Restoration<S> {
         let snapshotter = Snapshotter::begin(&mut machine, &history);
         let position = (snapshotter.index(), snapshotter.state_hash());
         let (bootstrap, create) =
-            Bootstrapping::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
+            RestoreFormatter::begin(node, (origin, random), configuration, position, SNAPSHOT_BLOCK_MAX);
         Some(Self { machine, snapshotter, create: Some(create), bootstrap: Some(bootstrap) })
     }
 
@@ -76,7 +76,7 @@ impl<S: Service> Restoration<S> {
 
     /// The identity that the disk will have. `None` after the last operation.
     pub fn identity(&self) -> Option<&Identity> {
-        self.bootstrap.as_ref().map(Bootstrapping::identity)
+        self.bootstrap.as_ref().map(RestoreFormatter::identity)
     }
 }
 
@@ -93,6 +93,6 @@ impl<S: Service> Iterator for Restoration<S> {
                 return written;
             }
         }
-        self.bootstrap.take().map(Bootstrapping::finish)
+        self.bootstrap.take().map(RestoreFormatter::finish)
     }
 }

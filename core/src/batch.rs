@@ -13,11 +13,10 @@
 //!          03  session u64+u32                                           close a session
 //! ```
 //! A batch begins with the anonymous [caller](crate::caller). Requests of one connection arrive together, so most of
-//! them add no bytes for theirs.
+//! them need no caller record.
 //!
-//! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change has
-//! no commands and no log time. A start has neither. It is only in the log of a
-//! [restored](crate::backup) cluster.
+//! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change and a
+//! start have no commands and no log time. A start occurs only in the log of a [restored](crate::backup) cluster.
 
 use crate::{
     caller::{Caller, CallerRef},
@@ -32,8 +31,8 @@ use core::{fmt, ops::Range};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The content of one log entry, checked and immutable. It is only a pointer, because a batch is referenced from many
-/// places at once: the log, the journal, and messages to every peer.
+/// The content of one log entry, checked and immutable. It is only a pointer, because a batch is shared by the log, the
+/// journal, and messages to every peer.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "Bytes", into = "Bytes")]
 pub struct Batch(Arc<Content>);
@@ -43,8 +42,8 @@ struct Content {
     bytes: Bytes,
 }
 
-/// A log time issued by a leader. [`crate::service::session::Counting`] decides whether it advances the replicated log
-/// time.
+/// A log time issued by a leader. [`crate::service::session::StampFilter`] decides whether it advances the replicated
+/// log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp {
     pub time: Time,
@@ -55,8 +54,8 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// A stamp without a leader. It always counts.
-    pub fn of_nobody(time: Time) -> Self {
+    /// A stamp that belongs to no leader. It always advances log time.
+    pub fn without_leader(time: Time) -> Self {
         Self { time, view: View::ZERO, since: Index(u64::MAX) }
     }
 }
@@ -111,15 +110,15 @@ const SINCE: usize = VIEW + 9;
 const HEAD: usize = SINCE + 8;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
-/// Bytes of an encoded caller besides its own.
+/// Bytes that a batch adds to an encoded caller: tag and length.
 const CALLER_OVERHEAD: usize = 2;
 
-/// A payload of at least this many bytes is *large*: it is not repeated on a timer, but asked about first. For a
-/// smaller one, the question would cost as much as the copy.
-pub const LARGE: usize = 1 << 10;
+/// A payload of at least this many bytes is *large*: on a timeout, the sender first asks whether it has arrived. For a
+/// smaller payload, that query would cost as much as a retransmission.
+pub const LARGE_PAYLOAD_BYTES: usize = 1 << 10;
 
 impl Command {
-    /// Encoded size in bytes, if the command before it has another caller.
+    /// Encoded size in bytes, if the previous command has a different caller.
     #[inline]
     pub fn size_with(&self, caller: CallerRef<'_>) -> usize {
         self.size() + if caller.is_anonymous() { 0 } else { CALLER_OVERHEAD + caller.bytes().len() }
@@ -176,13 +175,13 @@ impl Batch {
         if self.bytes()[0] == START { read_u64(self.bytes(), 1) } else { None }
     }
 
-    /// Whether it names the configuration of an epoch.
+    /// Whether the batch is a configuration change.
     #[inline]
     pub fn is_change(&self) -> bool {
         self.bytes()[0] == CHANGE
     }
 
-    /// The lowest [level] of a cluster whose log may hold it.
+    /// The lowest [level] of a cluster whose log may hold this batch.
     #[inline]
     pub fn level(&self) -> u32 {
         if self.is_change() { u32::from(self.bytes()[1]) } else { level::FIRST_LEVEL }
@@ -199,12 +198,12 @@ impl Batch {
     }
 
     /// Whether `bytes` are exactly the batch with this digest.
-    pub fn is_named(bytes: &[u8], digest: Digest) -> bool {
-        is_batch(bytes) && name(bytes) == digest
+    pub fn matches_digest(bytes: &[u8], digest: Digest) -> bool {
+        is_batch(bytes) && digest_of(bytes) == digest
     }
 
     fn from_checked(bytes: Bytes) -> Self {
-        Self(Arc::new(Content { digest: name(&bytes), bytes }))
+        Self(Arc::new(Content { digest: digest_of(&bytes), bytes }))
     }
 
     /// The hash that identifies the batch.
@@ -217,10 +216,10 @@ impl Batch {
         &self.0.bytes
     }
 
-    /// Whether it has at least [`LARGE`] bytes.
+    /// Whether the batch has at least [`LARGE_PAYLOAD_BYTES`] bytes.
     #[inline]
     pub fn is_large(&self) -> bool {
-        self.bytes().len() >= LARGE
+        self.bytes().len() >= LARGE_PAYLOAD_BYTES
     }
 
     pub fn is_noop(&self) -> bool {
@@ -422,7 +421,7 @@ impl BatchBuilder {
     }
 }
 
-fn name(bytes: &[u8]) -> Digest {
+fn digest_of(bytes: &[u8]) -> Digest {
     Digest(xxh3_64(bytes))
 }
 
@@ -549,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_decodes_to_what_was_put_in() {
+    fn batch_round_trips() {
         let batch = Batch::decode(batch().bytes().clone()).unwrap();
         assert_eq!(batch.owned_calls().unzip(), (callers().to_vec(), commands()));
         assert_eq!(batch.bytes().windows(3).filter(|bytes| bytes == b"one").count(), 1, "neighbours share a caller");
@@ -567,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_names_its_epoch_and_configuration_and_has_no_commands() {
+    fn change_round_trips_and_has_no_commands() {
         for (content, level) in changes().into_iter().zip(1..) {
             let change = Batch::decode(Batch::change(&content).bytes().clone()).unwrap();
             assert_eq!(change.changes_to(), Some(content));
@@ -582,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn no_prefix_and_no_extension_of_a_batch_is_a_batch() {
+    fn truncated_or_extended_batch_is_rejected() {
         let [settings, members] = changes().map(|change| Batch::change(&change));
         for whole in [batch(), settings, members, Batch::noop()] {
             let bytes = whole.bytes();

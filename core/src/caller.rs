@@ -16,7 +16,7 @@ use core::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Who sends a request. A clone allocates nothing. The default is anonymous.
+/// The sender of a request. A clone allocates nothing. The default is anonymous.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
 pub struct Caller(Option<Arc<[u8]>>);
@@ -100,7 +100,7 @@ impl<'a> CallerRef<'a> {
         Some(SocketAddr::new(ip.ok()?, u16::from_le_bytes(*port)))
     }
 
-    /// The name that the client's program has given itself. Nothing proves it.
+    /// The program name that the client reports. It is not authenticated.
     pub fn program(self) -> Option<&'a str> {
         text(self.parts()[2])
     }

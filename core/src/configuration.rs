@@ -37,8 +37,8 @@ pub struct ConfigurationDraft {
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
     pub session_ttl: Span,
-    /// The store forgets its oldest changes when its history takes more bytes than this. Old revisions can be read and
-    /// watched as long as they are remembered.
+    /// The store compacts its oldest changes when its history takes more bytes than this. Old revisions can be read and
+    /// watched until they are compacted.
     pub history_bytes: u64,
     /// The name of the replicated service. Members with different services would diverge. `ios` always runs the store.
     pub application: String,
@@ -145,7 +145,7 @@ pub enum ConfigurationError {
 pub const SESSION_TTL_MIN: Span = Span::millis(100);
 
 /// The default of [`ConfigurationDraft::history_bytes`].
-pub const HISTORY_BYTES: u64 = 256 << 20;
+pub const DEFAULT_HISTORY_BYTES: u64 = 256 << 20;
 
 /// The longest name of an application, in bytes.
 pub const APPLICATION_NAME_MAX: usize = 64;
@@ -198,7 +198,7 @@ impl Default for ConfigurationDraft {
             implicit_commit: false,
             lease: None,
             session_ttl: Span::secs(60),
-            history_bytes: HISTORY_BYTES,
+            history_bytes: DEFAULT_HISTORY_BYTES,
             application: "kv-store".to_string(),
         }
     }
@@ -231,29 +231,29 @@ impl Configuration {
         Ok(Self { draft, system })
     }
 
-    /// The configuration that a running cluster with this one gets by `change`.
+    /// The configuration that results from applying `change` to this one.
     pub fn changed_by(&self, change: &Change) -> Result<Self, ConfigurationError> {
         let Change { level, draft, disks, addresses, .. } = change;
         if !(level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(level) {
             return Err(ConfigurationError::Level(*level));
         }
         let changed = self.changed_to(draft.clone(), disks)?;
-        let stay = addresses.is_empty() && changed.members() == self.members();
+        let is_unchanged = addresses.is_empty() && changed.members() == self.members();
         let is_complete = addresses.len() == draft.members.len() && addresses.len() == disks.len();
-        if stay || is_complete && addresses.iter().all(Addresses::are_valid) {
+        if is_unchanged || is_complete && addresses.iter().all(Addresses::are_valid) {
             Ok(changed)
         } else {
             Err(ConfigurationError::Addresses)
         }
     }
 
-    /// The configuration that a running cluster with this one gets by one or more changes. Without disks, those that
-    /// vote stay the same.
+    /// The configuration that results from one or more changes to this one. If `disks` is empty, the voting disks stay
+    /// the same.
     pub fn changed_to(&self, draft: ConfigurationDraft, disks: &[DiskNonce]) -> Result<Self, ConfigurationError> {
         let changed = Self::new(draft)?;
-        let is_twice = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
-        let stay = disks.is_empty() && changed.members() == self.members();
-        if !stay && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_twice) {
+        let is_duplicate = |(position, disk): (usize, &DiskNonce)| disks[..position].contains(disk);
+        let is_unchanged = disks.is_empty() && changed.members() == self.members();
+        if !is_unchanged && disks.len() != changed.members().len() || disks.iter().enumerate().any(is_duplicate) {
             Err(ConfigurationError::Disks)
         } else if changed.draft.application != self.draft.application {
             Err(ConfigurationError::OtherApplication)
@@ -313,7 +313,7 @@ impl Configuration {
         xxh3_64(&self.encode())
     }
 
-    /// The cluster's id: a hash of this first configuration and of every first member's disk nonce, in the members'
+    /// The cluster's id: a hash of this first configuration and of every initial member's disk nonce, in the members'
     /// order.
     pub fn cluster_id(&self, nonces: &[DiskNonce]) -> ClusterId {
         assert!(nonces.len() == self.members().len(), "one nonce per first member");
@@ -329,7 +329,7 @@ impl Configuration {
         postcard::to_allocvec(&self.draft).expect("a configuration encodes")
     }
 
-    /// The inverse of [`Configuration::encode`]. `None` for bytes that are no valid configuration.
+    /// The inverse of [`Configuration::encode`]. `None` for bytes that are not a valid configuration.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         Self::new(postcard::from_bytes(bytes).ok()?).ok()
     }
@@ -338,14 +338,14 @@ impl Configuration {
 /// The content of a batch that begins a new epoch: all of its configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// The number of the new configuration: one more than that of the one in force.
+    /// The number of the new configuration: the current epoch plus one.
     pub epoch: Epoch,
     /// The cluster has at least this [level] from then on.
     pub level: u32,
     pub draft: ConfigurationDraft,
     /// The disk that votes for each member, in their order. Empty if they stay the same.
     pub disks: Vec<DiskNonce>,
-    /// The addresses of each member, in their order. Empty if they stay the same, and then the members do too.
+    /// The addresses of each member, in their order. Empty if addresses and members are unchanged.
     pub addresses: Vec<Addresses>,
 }
 
@@ -361,15 +361,15 @@ mod tests {
     use super::*;
     use alloc::vec;
 
-    fn check(change: impl FnOnce(&mut ConfigurationDraft), problem: &str) {
+    fn check(change: impl FnOnce(&mut ConfigurationDraft), message: &str) {
         let mut draft = ConfigurationDraft { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
         change(&mut draft);
         let error = Configuration::new(draft).unwrap_err().to_string();
-        assert!(error.contains(problem), "{error}");
+        assert!(error.contains(message), "{error}");
     }
 
     #[test]
-    fn each_rule_refuses_with_its_own_sentence() {
+    fn each_invalid_setting_has_its_own_error() {
         check(|draft| draft.members[1] = NodeId(2), "n2 is listed twice");
         check(|draft| draft.members[1] = NodeId(64), "0 to 63");
         check(|draft| draft.members.clear(), "1 to 16 members");
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_reads_back_and_is_relied_on_for_less_than_it_lasts_on_any_clock() {
+    fn lease_round_trips_and_allows_for_clock_error() {
         for text in ["300ms/500ppm", "1s/0ppm", "1ms/100000ppm", "3600s/37ppm"] {
             let lease: Lease = text.parse().unwrap();
             assert_eq!(lease.to_string(), text);

@@ -1,4 +1,4 @@
-//! The configurations that a log determines, and the stretch of it that each one governs.
+//! The configurations that a log determines, and the range of indexes that each one governs.
 
 use crate::{
     address::Addresses,
@@ -16,42 +16,42 @@ use alloc::vec::Vec;
 /// then e governs everything up to i + W - 1. Other changes have no effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigurationHistory {
-    current: Stretch,
-    next: Option<Stretch>,
+    current: EpochConfiguration,
+    next: Option<EpochConfiguration>,
 }
 
-/// A configuration, and the stretch of the log that it governs.
+/// The configuration of one epoch, and the first index that it governs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Stretch {
+pub struct EpochConfiguration {
     pub epoch: Epoch,
     /// The first index.
     pub first: Index,
     /// The [level] of the cluster.
     pub level: u32,
     pub configuration: Configuration,
-    /// The disk that votes for each member, in their order. Empty while these are the disks that bootstrapped the cluster.
+    /// The disk that votes for each member, in their order. Empty while the initial disks still vote.
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in their order. Empty until a change names them.
     pub addresses: Vec<Addresses>,
 }
 
-impl Stretch {
-    /// The stretch with which every log begins.
+impl EpochConfiguration {
+    /// The first epoch of every log.
     pub fn genesis(configuration: Configuration) -> Self {
         let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST_LEVEL);
         Self { epoch, first, level, configuration, disks: Vec::new(), addresses: Vec::new() }
     }
 
-    /// The stretch from `first` on that `change` leads to, if the change is valid after this one.
-    fn followed_by(&self, change: Change, first: Index) -> Option<Stretch> {
+    /// The epoch that `change` starts at `first`, if the change is valid after this epoch.
+    fn followed_by(&self, change: Change, first: Index) -> Option<EpochConfiguration> {
         let configuration = self.configuration.changed_by(&change).ok()?;
         let Change { epoch, level, disks, addresses, .. } = change;
         let disks = if disks.is_empty() { self.disks.clone() } else { disks };
         let addresses = if addresses.is_empty() { self.addresses.clone() } else { addresses };
-        Some(Stretch { epoch, first, level: level.max(self.level), configuration, disks, addresses })
+        Some(EpochConfiguration { epoch, first, level: level.max(self.level), configuration, disks, addresses })
     }
 
-    /// Whether it has everything that `change` names.
+    /// Whether this epoch has all the values that `change` sets.
     pub fn is_result_of(&self, change: &Change) -> bool {
         (self.epoch, self.configuration.draft()) == (change.epoch, &change.draft)
             && self.level >= change.level
@@ -68,19 +68,19 @@ impl Stretch {
 impl ConfigurationHistory {
     /// The history of an empty log.
     pub fn new(genesis: Configuration) -> Self {
-        Self { current: Stretch::genesis(genesis), next: None }
+        Self { current: EpochConfiguration::genesis(genesis), next: None }
     }
 
     /// Adds the committed batch after the prefix, at `index`.
     #[inline]
-    pub fn see(&mut self, index: Index, batch: &Batch) {
+    pub fn observe(&mut self, index: Index, batch: &Batch) {
         if self.next.is_some() || batch.is_change() {
-            self.see_change(index, batch);
+            self.observe_change(index, batch);
         }
     }
 
     #[cold]
-    fn see_change(&mut self, index: Index, batch: &Batch) {
+    fn observe_change(&mut self, index: Index, batch: &Batch) {
         if let Some(next) = self.next.take_if(|next| next.first <= index) {
             self.current = next;
         }
@@ -98,13 +98,13 @@ impl ConfigurationHistory {
         self.next.as_ref().filter(|next| next.first == last.next()).map(|next| &next.configuration)
     }
 
-    /// The stretch to which the index after the prefix belongs. `last` is the last index of the prefix.
+    /// The epoch to which the index after the prefix belongs. `last` is the last index of the prefix.
     #[inline]
-    pub fn ahead(&self, last: Index) -> &Stretch {
+    pub fn ahead(&self, last: Index) -> &EpochConfiguration {
         self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
     }
 
-    /// The last index of `epoch`, if this prefix tells.
+    /// The last index of `epoch`, if this prefix determines it.
     #[inline]
     pub fn end_of(&self, epoch: Epoch) -> Option<Index> {
         let after = if self.current.epoch > epoch { Some(&self.current) } else { self.next.as_ref() };
@@ -113,8 +113,8 @@ impl ConfigurationHistory {
 
     /// The content for a snapshot: each configuration with its first index.
     pub fn parts(&self) -> Vec<(Index, Change)> {
-        let stretches = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
-        stretches.map(|stretch| (stretch.first, stretch.as_change())).collect()
+        let epochs = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
+        epochs.map(|epoch| (epoch.first, epoch.as_change())).collect()
     }
 
     /// The latest configuration that the prefix determines.
@@ -135,15 +135,15 @@ impl ConfigurationHistory {
 
     /// The history with these parts, if the cluster with the first configuration `genesis` can have it.
     pub fn from_parts(genesis: &Configuration, parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
-        let genesis = Stretch::genesis(genesis.clone());
-        let mut stretches = parts.into_iter().map(|(first, change)| match change.epoch {
+        let genesis = EpochConfiguration::genesis(genesis.clone());
+        let mut epochs = parts.into_iter().map(|(first, change)| match change.epoch {
             Epoch::ZERO => (first == genesis.first && change == genesis.as_change()).then(|| genesis.clone()),
             _ => genesis.followed_by(change, first),
         });
-        let current = stretches.next()??;
-        let next = stretches.next().map_or(Some(None), |next| next.map(Some))?;
+        let current = epochs.next()??;
+        let next = epochs.next().map_or(Some(None), |next| next.map(Some))?;
         let ordered = next.as_ref().is_none_or(|next| next.first > current.first);
-        (ordered && stretches.next().is_none()).then_some(Self { current, next })
+        (ordered && epochs.next().is_none()).then_some(Self { current, next })
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
             let change = changes.iter().find(|(at, ..)| *at == index);
             let batch =
                 change.map(|(_, epoch, window)| Batch::change(&Change::of_settings(Epoch(*epoch), draft(*window))));
-            history.see(Index(index), &batch.unwrap_or(Batch::noop()));
+            history.observe(Index(index), &batch.unwrap_or(Batch::noop()));
         }
         history
     }
@@ -174,7 +174,7 @@ mod tests {
         let changes = [(3, 2, 9), (5, 1, 2), (6, 1, 7), (7, 2, 8), (10, 2, 1)];
         let check = |length, (epoch, first, window), end| {
             let history = history(&changes, length);
-            let Stretch { epoch: found, first: from, configuration, .. } = history.ahead(Index(length));
+            let EpochConfiguration { epoch: found, first: from, configuration, .. } = history.ahead(Index(length));
             assert_eq!((found.0, from.0, configuration.window()), (epoch, first, window), "after {length}");
             assert_eq!(history.end_of(*found), end, "after {length}");
             let genesis = Configuration::new(ConfigurationDraft { window: 4, ..Default::default() }).unwrap();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_keeps_what_the_cluster_was_bootstrapped_with() {
+    fn change_preserves_bootstrap_settings() {
         let genesis = Configuration::new(ConfigurationDraft::default()).unwrap();
         let error = |draft, disks: &[u128]| {
             let disks: Vec<DiskNonce> = disks.iter().copied().map(DiskNonce).collect();
@@ -215,7 +215,7 @@ mod tests {
             let disks = disks.into_iter().map(DiskNonce).collect();
             let draft = ConfigurationDraft { window: 4, ..Default::default() };
             let level = if epoch == 2 { 2 } else { 1 };
-            history.see(
+            history.observe(
                 Index(last),
                 &Batch::change(&Change { level, disks, ..Change::of_settings(Epoch(epoch as u32), draft) }),
             );
@@ -238,8 +238,8 @@ mod tests {
         let other = ConfigurationDraft { application: "counter".to_string(), ..draft.clone() };
         assert_eq!(error(Change { draft: other, ..change.clone() }), ConfigurationError::OtherApplication);
         let genesis = history.latest().clone();
-        history.see(Index(5), &Batch::change(&change));
-        history.see(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
+        history.observe(Index(5), &Batch::change(&change));
+        history.observe(Index(9), &Batch::change(&Change::of_settings(Epoch(2), draft)));
         assert!(history.ahead(Index(12)).is_result_of(&Change { epoch: Epoch(2), ..change }));
         assert_eq!(ConfigurationHistory::from_parts(&genesis, history.parts()), Some(history));
     }

@@ -130,7 +130,7 @@ impl FromIterator<NodeId> for NodeSet {
     }
 }
 
-/// The number of a configuration, from 0. Each configuration governs one stretch of the log, with views of its own.
+/// The number of a configuration, from 0. Each configuration governs one range of the log, with views of its own.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u32);
 
@@ -240,7 +240,7 @@ impl Incarnation {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskNonce(pub u128);
 
-/// The id of a cluster: a hash of the first configuration and of all first members' disk nonces.
+/// The id of a cluster: a hash of the first configuration and of all initial members' disk nonces.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 

@@ -7,7 +7,7 @@
 //!
 //! Each member announces the highest level of its program in its `Hello`. A leader proposes an entry of a higher level
 //! only if every member that it knows supports it. A [change](crate::configuration::Change) of that level raises the
-//! level of the cluster for good. Until then each member can go back to the older program.
+//! level of the cluster permanently. Until then each member can be downgraded.
 //!
 //! # Why an older program does no harm
 //! - *On the wire* it cannot read an entry of a higher level, and closes the link. So it never passes that entry, and
@@ -16,7 +16,7 @@
 //!   contains the entry, reaches the disk, the directory is marked, and older programs refuse it
 //!   ([`Journal::mark`](crate::journal::Journal::mark)).
 //!
-//! Formats are promised. `core/tests/levels/` has a data directory of each level, which every later program must open.
+//! Formats are stable. `core/tests/levels/` has a data directory of each level, which every later program must open.
 
 /// The level of a new cluster.
 pub const FIRST_LEVEL: u32 = 1;

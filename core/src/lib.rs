@@ -58,13 +58,14 @@ mod time;
 pub mod units;
 pub mod wire;
 
-pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE, REQUEST_OVERHEAD, Stamp};
+pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
 pub use caller::{Caller, CallerRef, UserNameError};
 pub use configuration::{
-    Change, Configuration, ConfigurationDraft, ConfigurationError, HISTORY_BYTES, Lease, LeaseConfigError, WINDOW_MAX,
+    Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
+    WINDOW_MAX,
 };
 pub use histogram::{Histogram, Latencies};
-pub use history::{ConfigurationHistory, Stretch};
+pub use history::{ConfigurationHistory, EpochConfiguration};
 pub use ids::{
     ClusterId, ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
     ParseNodeIdError, Revision, Sequence, SessionId, View,
@@ -74,17 +75,17 @@ pub use interface::{
     StepDown, Timer,
 };
 pub use level::{FIRST_LEVEL, NEWEST_LEVEL};
-pub use membership::{Addresses, Disk, Edit, EditError, Progress, Roster, Setting};
+pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError};
 pub use options::{
     Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal, Thrifty,
 };
 pub use quorum::{MEMBERS_MAX, QuorumError, QuorumSpec, QuorumSystem};
-pub use ram_cluster::{Envelope, RamCluster, RamMember, Step, StepObserver};
+pub use ram_cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver};
 pub use ram_disk::{InstantDisk, RamDisk};
 pub use replica::Replica;
 pub use replica::admission::{Request, Waiter};
 pub use replica::leader::STAMP_STEP_MAX;
 pub use replica::turn::Turn;
-pub use spelling::nearest;
+pub use spelling::closest_name;
 pub use time::{ParseSpanError, Span, Time};

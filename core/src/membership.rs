@@ -1,9 +1,9 @@
 //! The members of a cluster as an operator sees them, and the changes that an operator asks for.
 //!
 //! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of a member, apply an
-//! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So of two operators one wins, and a
-//! repeated edit finds that nothing is left to do. `ios member`, `ios cluster`, the member calls of etcd and the
-//! simulator all edit with this module.
+//! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So only one of two concurrent changes
+//! succeeds, and a repeated edit is a no-op. `ios member`, `ios cluster`, the member calls of etcd and the simulator
+//! all edit with this module.
 
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
@@ -26,11 +26,11 @@ pub struct InForce {
     pub draft: ConfigurationDraft,
 }
 
-/// The bootstrap of a cluster. A new disk needs to know it to join.
+/// The values that were fixed when a cluster was bootstrapped. A new disk needs them to join.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Bootstrapped {
+pub struct BootstrapInfo {
     pub cluster: ClusterId,
-    /// The disks of its first members, in their order.
+    /// The disks of its initial members, in their order.
     pub disks: Vec<DiskNonce>,
     /// The hash of the first configuration, and of the backup that the cluster was restored from, if it was.
     pub genesis: u64,
@@ -47,20 +47,20 @@ pub struct Roster {
     /// The [level](crate::level) of the cluster.
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
-    pub voters: BTreeMap<NodeId, Disk>,
-    /// The disks that are connected to the node and wait for a vote, by the id that they have joined with.
-    pub learners: BTreeMap<NodeId, Disk>,
-    /// The bootstrap of the cluster, and its first configuration. A new disk needs both to join.
-    pub bootstrapped: Option<Bootstrapped>,
+    pub voters: BTreeMap<NodeId, RosterDisk>,
+    /// The disks that are connected to the node and wait to be promoted, by the id that they have joined with.
+    pub learners: BTreeMap<NodeId, RosterDisk>,
+    /// The cluster's bootstrap information; `genesis` is its first configuration. A new disk needs both to join.
+    pub bootstrapped: Option<BootstrapInfo>,
     pub genesis: ConfigurationDraft,
 }
 
 /// One disk of a cluster, as a node sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Disk {
+pub struct RosterDisk {
     pub nonce: DiskNonce,
     pub addresses: Addresses,
-    /// The time since the node last heard it. `None` if it has not, since its own start.
+    /// The time since the last message from this disk. `None` if none has arrived since the node started.
     pub silent: Option<Span>,
     /// The commit index that a learner has reported. Voters report none.
     pub commit_index: Option<Index>,
@@ -94,7 +94,7 @@ impl Setting {
     }
 }
 
-/// The difference that an operator asks for. All its parts take effect together.
+/// A change that an operator requests. All its parts take effect together.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Edit {
     /// The learners with these ids become members. Ids that are members already stay as they are.
@@ -112,7 +112,7 @@ pub struct Edit {
 /// The reason why an edit does not fit a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EditError {
-    /// The cluster waits for its first members.
+    /// The cluster waits for its initial members.
     NotBootstrapped,
     /// A member to move or to replace does not exist.
     NoMember(NodeId),
@@ -155,7 +155,7 @@ impl core::error::Error for EditError {}
 
 /// The state of a change, as a roster shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Progress {
+pub enum ChangeProgress {
     /// It may still take effect.
     Pending,
     /// It is in force. If it names the disks, the first entry of its epoch is committed too, so that the disks of
@@ -168,7 +168,7 @@ pub enum Progress {
 }
 
 impl Roster {
-    /// The change that carries out `edit`, or `None` if the cluster is like that already.
+    /// The change that carries out `edit`, or `None` if the edit would change nothing.
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
         let voters = self.edited_voters(edit)?;
         let (before, mut change) = (self.as_change(), self.change_to(&voters));
@@ -197,15 +197,15 @@ impl Roster {
         Change { draft: self.in_force.draft.clone(), ..self.change_to(&self.voters) }
     }
 
-    /// What has become of a change that was sent to the leader.
-    pub fn progress_of(&self, change: &Change) -> Progress {
+    /// The progress of a change that was sent to the leader.
+    pub fn progress_of(&self, change: &Change) -> ChangeProgress {
         let InForce { epoch, first, .. } = self.in_force;
         match self.shows(change) {
-            _ if epoch < change.epoch => Progress::Pending,
-            true if change.disks.is_empty() || self.commit_index >= first => Progress::Done,
-            true => Progress::Pending,
-            false if epoch == change.epoch => Progress::Lost,
-            false => Progress::Unknown,
+            _ if epoch < change.epoch => ChangeProgress::Pending,
+            true if change.disks.is_empty() || self.commit_index >= first => ChangeProgress::Done,
+            true => ChangeProgress::Pending,
+            false if epoch == change.epoch => ChangeProgress::Lost,
+            false => ChangeProgress::Unknown,
         }
     }
 
@@ -217,13 +217,13 @@ impl Roster {
         draft == change.draft && has_disks && has_addresses && self.level >= change.level
     }
 
-    fn change_to(&self, voters: &BTreeMap<NodeId, Disk>) -> Change {
+    fn change_to(&self, voters: &BTreeMap<NodeId, RosterDisk>) -> Change {
         let draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
         let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
         Change { epoch: self.in_force.epoch.next(), level: self.level, draft, disks, addresses }
     }
 
-    fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, Disk>, EditError> {
+    fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, RosterDisk>, EditError> {
         if self.voters.is_empty() {
             return Err(EditError::NotBootstrapped);
         }
@@ -235,7 +235,7 @@ impl Roster {
             // Members may reach each other through proxies, so only another client address shows another machine.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
-            *old = Disk { addresses, ..new.clone() };
+            *old = RosterDisk { addresses, ..new.clone() };
         }
         for id in edit.add.iter().filter(|id| !self.voters.contains_key(id)) {
             voters.insert(id, learner(id)?.clone());
@@ -246,7 +246,8 @@ impl Roster {
             disk.addresses = moved.or(&disk.addresses);
         }
         // Addresses for clients of etcd may be local ones, which are the same on every machine.
-        let own = |disk: &Disk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
+        let own =
+            |disk: &RosterDisk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
         let is_new = |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
         let mut owners = BTreeMap::new();
         for (id, address) in voters.iter().flat_map(|(id, disk)| own(disk).map(|address| (*id, address))) {
@@ -264,9 +265,9 @@ mod tests {
     use super::*;
     use alloc::{format, string::ToString, vec};
 
-    fn disk(number: u8, host: u8) -> Disk {
+    fn disk(number: u8, host: u8) -> RosterDisk {
         let addresses = Addresses { client: Some(format!("host{host}:1")), ..Addresses::default() };
-        Disk { nonce: DiskNonce(number.into()), addresses, silent: None, commit_index: None }
+        RosterDisk { nonce: DiskNonce(number.into()), addresses, silent: None, commit_index: None }
     }
 
     /// Three members. New disks have joined as n1 at its address, as n2 at another one, and as n4.
@@ -316,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_that_does_not_fit_says_why() {
+    fn invalid_edit_reports_its_reason() {
         let error = |quorum, edit| roster(quorum).edited(&edit).unwrap_err().to_string();
         assert!(error("majority", Edit { add: only(5), ..Edit::default() }).contains("ios serve --id 5"));
         assert!(error("majority", Edit { replace: only(4), ..Edit::default() }).contains("n4 is not a member"));

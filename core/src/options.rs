@@ -82,8 +82,8 @@ pub struct Options {
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
-    /// The addresses of the members, this one included. Once a change of the configuration names addresses, those
-    /// count first. This node only passes them on.
+    /// The addresses of the members, this one included. Once a change of the configuration names addresses, those take
+    /// precedence. This node only passes them on.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// How this node was started, if the driver provides it. Other members get it, and show it to operators.
     pub launch: Option<Box<Launch>>,
@@ -240,8 +240,8 @@ impl fmt::Display for OptionError {
 impl core::error::Error for OptionError {}
 
 impl Options {
-    /// Whether a leader ever asks some members before others, so that it needs their latency.
-    pub fn has_choice(&self) -> bool {
+    /// Whether a leader selects members by latency, for thrifty sends or delegation.
+    pub fn selects_members(&self) -> bool {
         self.thrifty != Thrifty::Off || self.delegate != Delegate::None
     }
 

@@ -60,7 +60,7 @@ pub struct RamMember<S, D> {
     pub disk: D,
     /// Disk operations that are not performed yet.
     pub pending: VecDeque<(OpId, DiskAction)>,
-    /// Whether they wait for [`RamCluster::perform_disk`].
+    /// Whether pending operations wait for [`RamCluster::perform_disk`].
     pub is_disk_paused: bool,
     /// How often the node was started.
     pub starts: u64,
@@ -82,15 +82,15 @@ pub struct Envelope {
 
 /// Sees each step of each node, before the cluster performs its outputs.
 pub trait StepObserver {
-    fn observe(&mut self, step: &Step<'_>);
+    fn observe(&mut self, step: &NodeStep<'_>);
 }
 
 impl StepObserver for () {
-    fn observe(&mut self, _step: &Step<'_>) {}
+    fn observe(&mut self, _step: &NodeStep<'_>) {}
 }
 
 /// One step of a node.
-pub struct Step<'a> {
+pub struct NodeStep<'a> {
     pub node: NodeId,
     pub outputs: &'a [Output],
     pub is_disk_paused: bool,
@@ -224,7 +224,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Network and time.
 
-    /// Lets every node miss its leader, and then fires only the timers of `id`. Returns whether it becomes the leader.
+    /// Lets the election timeout of every node expire, and then fires only the timers of `id`. Returns whether it
+    /// becomes the leader.
     pub fn elect(&mut self, id: NodeId) -> bool {
         self.settle();
         self.now = self.now + self.options.election_timeout.times(2);
@@ -251,10 +252,11 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         self.run_while(until, ids, |_| true);
     }
 
-    /// Fires the timers of `ids` in their order up to `until`. Before each of them, `goes_on` may act or end the run.
-    fn run_while(&mut self, until: Time, ids: NodeSet, mut goes_on: impl FnMut(&mut Self) -> bool) {
+    /// Fires the timers of `ids` in their order up to `until`. Before each of them, `should_continue` may act or end
+    /// the run.
+    fn run_while(&mut self, until: Time, ids: NodeSet, mut should_continue: impl FnMut(&mut Self) -> bool) {
         let mut steps = 0;
-        while goes_on(self) {
+        while should_continue(self) {
             let deadline = |id| Some((self.node(id)?.deadline()?.0, id));
             let Some((time, id)) = ids.iter().filter_map(deadline).min().filter(|(time, _)| *time <= until) else {
                 self.now = self.now.max(until);
@@ -328,7 +330,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             members.get(usize::from(to.0)).is_some_and(|peer| peer.node.is_some()) && !cuts.contains(&(id, to))
         };
         let is_disk_paused = members[index].is_disk_paused;
-        observer.observe(&Step { node: id, outputs, is_disk_paused, reaches: &|to| reaches(members, to) });
+        observer.observe(&NodeStep { node: id, outputs, is_disk_paused, reaches: &|to| reaches(members, to) });
         let (mut hellos, mut has_stopped) = (VecDeque::new(), false);
         for output in outputs.drain(..) {
             match output {

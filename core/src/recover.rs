@@ -1,4 +1,4 @@
-//! Rebuilds the state of a cluster that has lost its quorum for good, from the disks that are left.
+//! Rebuilds the state of a cluster that has lost its quorum permanently, from the surviving disks.
 //!
 //! The members of these disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
 //! they are read like the disk of a member that starts, and each index is decided as a candidate decides it in phase 1
@@ -12,23 +12,24 @@
 //!
 //! That holds for each epoch in turn. The next one begins only when all entries up to the boundary are chosen, and then
 //! they are found here as well. From there on, the quorums of the next configuration count. A disk that has not entered
-//! that epoch has accepted nothing in it, and never will. For each member, the disk counts that votes in the epoch.
+//! that epoch has accepted nothing in it, and never will. For each member, only the disk that votes in the epoch
+//! counts.
 //!
 //! This is also why the seal comes first. A disk that is read before it is sealed may accept a batch in between, and
-//! that is then missing. So [`Recovery::finish`] gives out no state if one of the disks was not sealed when it was
+//! that is then missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was
 //! read.
 //!
-//! # Otherwise
+//! # When acknowledged writes may be lost
 //! If the missing disks could form a phase 2 quorum, only entries that are known to be committed are certain. An
 //! operator may declare that the missing disks are lost. They then count as disks that hold nothing
-//! ([`Recovery::give_up`]), and execution goes on up to the first index of which no batch is left, or perhaps an
-//! outdated one. So the result is a state that the cluster has been in, or was about to reach, but acknowledged writes
-//! may be missing at its end.
+//! ([`Recovery::give_up`]), and execution stops at the first index whose batch is missing or may be outdated. So the
+//! result is a state that the cluster has been in, or was about to reach, but acknowledged writes may be missing at its
+//! end.
 
 use crate::{
     Node, NodeConfig, OpenError,
     configuration::Configuration,
-    history::{ConfigurationHistory, Stretch},
+    history::{ConfigurationHistory, EpochConfiguration},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, JournalError, Unsealed, identity_of},
@@ -44,19 +45,19 @@ use core::fmt;
 
 /// The content of one disk whose member is stopped.
 #[derive(Clone, Debug)]
-pub struct Remains<S> {
+pub struct SurvivingDisk<S> {
     pub identity: Identity,
     /// Whether the disk was sealed when it was read.
     pub is_sealed: bool,
     /// When the disk was last written, in nanoseconds since 1970. Known from its seal.
     pub written: Option<u64>,
-    /// Everything that the member would tell a candidate.
+    /// The member's complete phase 1 response.
     answer: Answer,
     /// `None` if the snapshot is damaged.
     state: Option<(Machine<S>, ConfigurationHistory)>,
 }
 
-impl<S: Service> Remains<S> {
+impl<S: Service> SurvivingDisk<S> {
     /// Reads a disk, sealed or not. `genesis` is the configuration with which the cluster was bootstrapped.
     pub fn read(
         genesis: &Configuration,
@@ -67,16 +68,16 @@ impl<S: Service> Remains<S> {
         let mut disk = Unsealed::new(disk);
         let identity = identity_in(&mut disk).map_err(OpenError::Journal)?;
         let config = NodeConfig { node: identity.node, configuration: genesis.clone(), options: options.clone() };
-        let (state, answer) = Node::open(config, service, 0, Time::ZERO, &mut disk)?.into_remains();
+        let (state, answer) = Node::open(config, service, 0, Time::ZERO, &mut disk)?.into_surviving_state();
         Ok(Self { identity, is_sealed: disk.is_sealed(), written: disk.written(), answer, state })
     }
 
-    /// Everything up to here is committed, as far as this disk tells.
+    /// Everything up to here is committed, according to this disk.
     pub fn commit_index(&self) -> Index {
         self.answer.commit_index
     }
 
-    /// The last index of which the disk holds anything.
+    /// The last index on the disk.
     pub fn last(&self) -> Index {
         self.answer.end.minus(1)
     }
@@ -91,9 +92,9 @@ pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
     identity_of(&image).ok_or(JournalError::IdentityUnreadable { readable: 0 })
 }
 
-/// The reason why no state can be made from some disks.
+/// The reason why no state can be recovered from a set of disks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unusable {
+pub enum RecoveryError {
     /// This disk has never been part of a running cluster.
     NotBootstrapped(NodeId),
     /// This disk belongs to another cluster than the first one.
@@ -106,30 +107,32 @@ pub enum Unusable {
     NoState,
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for RecoveryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unusable::NotBootstrapped(node) => {
+            RecoveryError::NotBootstrapped(node) => {
                 write!(f, "the disk of {node} has never been part of a running cluster, so it holds nothing")
             }
-            Unusable::OtherCluster(node) => write!(f, "the disk of {node} belongs to another cluster than the first"),
-            Unusable::Twice(node) => {
+            RecoveryError::OtherCluster(node) => {
+                write!(f, "the disk of {node} belongs to another cluster than the first")
+            }
+            RecoveryError::Twice(node) => {
                 write!(f, "two directories are copies of one disk of {node}: leave out the one that was not used last")
             }
-            Unusable::NotSealed(node) => write!(
+            RecoveryError::NotSealed(node) => write!(
                 f,
                 "the disk of {node} is not sealed: its member could go on, and what it then stores would be lost"
             ),
-            Unusable::NoState => f.write_str(
+            RecoveryError::NoState => f.write_str(
                 "no disk has a whole snapshot, or a log from the beginning on. Restore the newest backup instead",
             ),
         }
     }
 }
 
-impl core::error::Error for Unusable {}
+impl core::error::Error for RecoveryError {}
 
-/// Decides and executes the log of a cluster from the disks that are left.
+/// Decides and executes the log of a cluster from the surviving disks.
 #[derive(Clone, Debug)]
 pub struct Recovery<S> {
     /// The cluster, and the disks that voted in its first epoch, in the order of their members.
@@ -142,7 +145,7 @@ pub struct Recovery<S> {
     unsealed: NodeSet,
     /// The furthest snapshot at first, then the state after each decided index.
     state: Option<(Machine<S>, ConfigurationHistory)>,
-    /// One past the last index of which a disk holds anything.
+    /// One past the last index on any disk.
     end: Index,
     /// Everything up to here was chosen before the last disk was sealed.
     known: Index,
@@ -166,14 +169,14 @@ impl<S: Service> Default for Recovery<S> {
 
 impl<S: Service> Recovery<S> {
     /// Adds a disk. All of them must be added before anything is executed.
-    pub fn add(&mut self, disk: Remains<S>) -> Result<(), Unusable> {
+    pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
         let (node, nonce) = (disk.identity.node, disk.identity.nonce);
-        let bootstrapped = disk.identity.bootstrapped.ok_or(Unusable::NotBootstrapped(node))?;
+        let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;
         if self.bootstrapped.get_or_insert_with(|| bootstrapped.clone()).0 != bootstrapped.0 {
-            return Err(Unusable::OtherCluster(node));
+            return Err(RecoveryError::OtherCluster(node));
         }
         if self.disks.contains_key(&nonce) {
-            return Err(Unusable::Twice(node));
+            return Err(RecoveryError::Twice(node));
         }
         if !disk.is_sealed {
             self.unsealed.insert(node);
@@ -188,8 +191,8 @@ impl<S: Service> Recovery<S> {
         Ok(())
     }
 
-    /// Executes the next index, if it is decided. The other methods tell what follows from the disks once this has
-    /// returned `None`.
+    /// Executes the next index, if it is decided. The results of the other methods are final once this has returned
+    /// `None`.
     pub fn execute_next(&mut self) -> Option<(Index, Digest)> {
         self.select_voters();
         let (machine, history) = self.state.as_mut()?;
@@ -205,7 +208,7 @@ impl<S: Service> Recovery<S> {
             None => {
                 let quorums = history.ahead(machine.applied()).configuration.quorums();
                 let batch = decide(index, quorums, self.known, &self.voters, None).batch()?.clone();
-                let is_certain = || holds(&self.voters, index, batch.digest()) && !is_overtaken(&self.voters, index);
+                let is_certain = || holds(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index);
                 if !self.given_up.is_empty() && !is_certain() {
                     return None;
                 }
@@ -220,7 +223,7 @@ impl<S: Service> Recovery<S> {
     /// Selects the answers that count in the epoch of the next index.
     fn select_voters(&mut self) {
         let (Some((machine, history)), Some((_, initial_disks))) = (&self.state, &self.bootstrapped) else { return };
-        let Stretch { epoch, configuration, disks, .. } = history.ahead(machine.applied());
+        let EpochConfiguration { epoch, configuration, disks, .. } = history.ahead(machine.applied());
         if self.epoch.replace(*epoch) == Some(*epoch) {
             return;
         }
@@ -241,7 +244,7 @@ impl<S: Service> Recovery<S> {
         machine.applied().next() >= self.end && self.given_up.is_empty() && is_clear
     }
 
-    /// The members whose disk votes at the next index, and is neither here nor given up.
+    /// The members whose disk votes at the next index, and is neither added nor declared lost.
     pub fn missing(&self) -> NodeSet {
         let here: NodeSet = self.voters.keys().copied().collect();
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(here))
@@ -264,10 +267,10 @@ impl<S: Service> Recovery<S> {
     }
 
     /// Returns the state, to be the beginning of a new cluster.
-    pub fn finish(self) -> Result<(Machine<S>, ConfigurationHistory), Unusable> {
+    pub fn finish(self) -> Result<(Machine<S>, ConfigurationHistory), RecoveryError> {
         match self.unsealed.iter().next() {
-            Some(node) => Err(Unusable::NotSealed(node)),
-            None => self.state.ok_or(Unusable::NoState),
+            Some(node) => Err(RecoveryError::NotSealed(node)),
+            None => self.state.ok_or(RecoveryError::NoState),
         }
     }
 
@@ -279,7 +282,7 @@ impl<S: Service> Recovery<S> {
 
 /// Whether a disk holds a later batch of a higher view than any batch at `index`. The leader of that view may have
 /// decided another batch here.
-fn is_overtaken(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
+fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
     let here = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
     let later = answers.values().flat_map(|answer| answer.entries.range(index.next()..));

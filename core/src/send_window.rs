@@ -25,7 +25,7 @@ use alloc::collections::VecDeque;
 /// a common bottleneck converge to equal shares.
 pub const WINDOW_MIN: u64 = 4 << 10;
 /// The window before the first sample, in bytes.
-const WINDOW_FIRST: u64 = 32 << 10;
+const INITIAL_WINDOW: u64 = 32 << 10;
 /// The length of a period, in election timeouts.
 const PERIOD: u64 = 4;
 /// The permitted delay of a shared round trip, in target delays.
@@ -39,7 +39,7 @@ pub(crate) struct SendWindow {
     target: Span,
     period: Span,
     /// The largest window in bytes.
-    most: u64,
+    limit_max: u64,
     limit: u64,
     /// Bytes per second; zero before the first sample.
     rate: u64,
@@ -63,12 +63,12 @@ struct Flight {
 }
 
 impl SendWindow {
-    pub fn new(target: Span, election_timeout: Span, most: u64) -> Self {
+    pub fn new(target: Span, election_timeout: Span, limit_max: u64) -> Self {
         Self {
             target,
             period: election_timeout.times(PERIOD),
-            most,
-            limit: WINDOW_FIRST,
+            limit_max,
+            limit: INITIAL_WINDOW,
             rate: 0,
             is_saturated: false,
             base: None,
@@ -101,9 +101,9 @@ impl SendWindow {
     #[inline]
     pub fn capacity(&self) -> u64 {
         if self.rate == 0 {
-            return WINDOW_FIRST;
+            return INITIAL_WINDOW;
         }
-        scale(self.rate, self.permitted_delay().0, SECOND).saturating_add(WINDOW_MIN).min(self.most)
+        scale(self.rate, self.permitted_delay().0, SECOND).saturating_add(WINDOW_MIN).min(self.limit_max)
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` while the sender has not saturated it.
@@ -237,12 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_with_little_data_learns_no_rate_and_keeps_its_window() {
+    fn application_limited_sender_keeps_its_window() {
         let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
-        window.send(Time::ZERO, 1, WINDOW_FIRST);
+        window.send(Time::ZERO, 1, INITIAL_WINDOW);
         window.acknowledge(Time(1_000_000), 1);
         window.send(Time(1_000_000), 2, 100);
         window.acknowledge(Time(2_000_000), 2);
-        assert_eq!((window.limit(Time(2_000_000)), window.time_for(1)), (2 * WINDOW_FIRST, None));
+        assert_eq!((window.limit(Time(2_000_000)), window.time_for(1)), (2 * INITIAL_WINDOW, None));
     }
 }

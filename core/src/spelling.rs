@@ -1,7 +1,7 @@
 //! Finds the known word that a misspelt one probably means, for errors that end in "did you mean ...?".
 //!
 //! It is here because the simulator's scenario files and the configuration files of `ios` both need it, and the core is
-//! all that they share.
+//! their only common dependency.
 
 use alloc::{vec, vec::Vec};
 
@@ -9,7 +9,7 @@ use alloc::{vec, vec::Vec};
 const COMPARED_MAX: usize = 64;
 
 /// The known name that is most similar to `word`, if at most one in three letters is wrong. Case does not count.
-pub fn nearest<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
+pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let limit = (word.chars().count() / 3).max(1);
     let distances = known.into_iter().map(|name| (distance(word, name), name));
     distances.filter(|(distance, _)| *distance <= limit).min().map(|(_, name)| name)
@@ -42,16 +42,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_name_finds_the_nearest() {
+    fn misspelt_name_finds_closest_name() {
         let known = ["cluster", "network", "client-network", "at", "after", "window", "quorum", "session_ttl"];
-        assert_eq!(nearest("clutser", known), Some("cluster"));
-        assert_eq!(nearest("Network", known), Some("network"));
-        assert_eq!(nearest("aftr", known), Some("after"));
-        assert_eq!(nearest("windw", known), Some("window"));
-        assert_eq!(nearest("qourum", known), Some("quorum"));
-        assert_eq!(nearest("sesion_tl", known), Some("session_ttl"));
+        assert_eq!(closest_name("clutser", known), Some("cluster"));
+        assert_eq!(closest_name("Network", known), Some("network"));
+        assert_eq!(closest_name("aftr", known), Some("after"));
+        assert_eq!(closest_name("windw", known), Some("window"));
+        assert_eq!(closest_name("qourum", known), Some("quorum"));
+        assert_eq!(closest_name("sesion_tl", known), Some("session_ttl"));
         for far in ["frobnicate", "heartbeat", "x"] {
-            assert_eq!(nearest(far, known), None, "{far}");
+            assert_eq!(closest_name(far, known), None, "{far}");
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     journal::{Extent, Fact, SnapshotSeal, extents},
     message::{
         AcceptDigest, Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage,
-        Promise, PromiseEntry, ReadMode, RequestKey, Standing, Unknown,
+        PeerStatus, Promise, PromiseEntry, ReadMode, RequestKey, Unknown,
     },
 };
 use core::fmt::{Debug, Display, Formatter, Result};
@@ -207,7 +207,7 @@ impl Display for ForwardOutcome {
     }
 }
 
-impl Display for Standing {
+impl Display for PeerStatus {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "Standing epoch={} commit={}", self.epoch, self.commit_index)?;
         flag(f, "wants_vote", self.wants_vote)

@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them: in options, variables, `ios.toml` and text commands.
+//! Durations and sizes in human-readable form: in options, variables, `ios.toml` and text commands.
 //!
 //! This is in the core, which has no floats and so no library for it, because the store's text commands need it too.
 //! Scenario files do not use it. They keep the narrow text form of [`Span`], which has one spelling for each unit.

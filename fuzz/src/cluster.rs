@@ -3,7 +3,7 @@
 use crate::directory::Directory;
 use iosdb_core::{
     Configuration, ConfigurationDraft, DiskAction, DiskResult, Envelope, InstantDisk, JournalOptions, NodeConfig,
-    NodeId, NodeSet, Options, Output, RamCluster, Seal, Step, StepObserver,
+    NodeId, NodeSet, NodeStep, Options, Output, RamCluster, Seal, StepObserver,
     wire::{Encoder, Framed, decode_frame},
 };
 use iosdb_store::Store;
@@ -28,7 +28,7 @@ pub fn formatted(members: u8, seal: Seal) -> Cluster {
 }
 
 /// Advances the time to the next deadline of a node, which then does all that is due. Its messages stay in transit.
-pub fn pass_time(cluster: &mut Cluster, id: NodeId) {
+pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     if let Some((time, _)) = cluster.node(id).and_then(|node| node.deadline()) {
         cluster.finish_turn(id);
         cluster.fire_timers(time.max(cluster.now), NodeSet::only(id));
@@ -40,7 +40,7 @@ pub fn pass_time(cluster: &mut Cluster, id: NodeId) {
 pub struct Sent(pub Vec<Envelope>);
 
 impl StepObserver for Sent {
-    fn observe(&mut self, step: &Step<'_>) {
+    fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
                 Output::Send { to, message } => {

@@ -13,7 +13,7 @@
 //! Frames get valid checksums. A frame that still does not decode is ignored.
 
 use crate::{
-    cluster::{Cluster, config, formatted, pass_time},
+    cluster::{Cluster, advance_time, config, formatted},
     frame::with_checksums,
 };
 use bytes::Bytes;
@@ -37,7 +37,7 @@ const CLIENT: ConnectionId = ConnectionId(1);
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
     let (id, others) = roles(*role);
-    let mut cluster = scene().alone[usize::from(id.0)].clone();
+    let mut cluster = fixture().isolated[usize::from(id.0)].clone();
     while let Some((step, after)) = rest.split_first() {
         rest = after;
         let input = match step {
@@ -47,7 +47,7 @@ pub fn conversation(bytes: &[u8]) {
             0x80..0xc0 => take_frame(&mut rest).map(|request| Input::Client { connection: CLIENT, request }),
             0xc0..0xe0 => cluster.perform_disk(id),
             0xe0..0xf0 => {
-                pass_time(&mut cluster, id);
+                advance_time(&mut cluster, id);
                 None
             }
             0xf0..=0xff => Some(Input::Link { peer: others[usize::from(step / 2 % 2)], up: step % 2 == 1 }),
@@ -57,7 +57,7 @@ pub fn conversation(bytes: &[u8]) {
         }
     }
     cluster.finish_turn(id);
-    pass_time(&mut cluster, id);
+    advance_time(&mut cluster, id);
     cluster.nodes().for_each(|node| drop(node.status()));
 }
 
@@ -74,16 +74,16 @@ fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
 }
 
 /// A working cluster that every input starts with. It is created once.
-struct Scene {
+struct Fixture {
     cluster: Cluster,
     session: SessionId,
     /// The cluster with only the leader, and with only the follower, because each input copies one.
-    alone: [Cluster; 2],
+    isolated: [Cluster; 2],
 }
 
-fn scene() -> &'static Scene {
-    static SCENE: OnceLock<Scene> = OnceLock::new();
-    SCENE.get_or_init(|| {
+fn fixture() -> &'static Fixture {
+    static FIXTURE: OnceLock<Fixture> = OnceLock::new();
+    FIXTURE.get_or_init(|| {
         let mut cluster = formatted(MEMBERS, Seal::Lazy);
         cluster.start_all();
         assert!(cluster.elect(LEADER));
@@ -92,12 +92,12 @@ fn scene() -> &'static Scene {
         write(&mut cluster, session, 2, b"B");
         cluster.settle();
         cluster.observer.0.clear();
-        let alone = [0, 1].map(|role| {
-            let mut alone = cluster.clone();
-            roles(role).1.into_iter().for_each(|other| alone.replace_disk(other, []));
-            alone
+        let isolated = [0, 1].map(|role| {
+            let mut isolated = cluster.clone();
+            roles(role).1.into_iter().for_each(|other| isolated.replace_disk(other, []));
+            isolated
         });
-        Scene { cluster, session, alone }
+        Fixture { cluster, session, isolated }
     })
 }
 
@@ -111,7 +111,7 @@ fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
 /// The messages that the leader and a follower receive while a client writes, during an election, and when a member
 /// returns that has missed a few entries, or more than any log still holds; and the requests of a client.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
-    let session = scene().session;
+    let session = fixture().session;
     let writing = recorded(|cluster| {
         write(cluster, session, 3, b"C");
         write(cluster, session, 4, b"A");
@@ -129,12 +129,12 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
                 cluster.settle();
             }
             cluster.cuts.clear();
-            // Messages sent while it was away would fill the sample.
+            // Messages sent while the follower was partitioned would fill the sample.
             cluster.observer.0.clear();
             cluster.run_for(cluster.options.heartbeat.times(10));
         })
     });
-    let mut samples = vec![("asking", asking())];
+    let mut samples = vec![("asking", client_requests())];
     for (names, [leader, follower]) in [
         (["writing_leader", "writing_follower"], writing),
         (["electing_leader", "electing_follower"], electing),
@@ -147,8 +147,8 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// Every kind of request that a client can send to a leader.
-fn asking() -> Vec<u8> {
-    let session = scene().session;
+fn client_requests() -> Vec<u8> {
+    let session = fixture().session;
     let payload = iosdb_store::encode(&[Operation::get(b"A")]).expect("a small request");
     let (sequence, acked) = (Sequence(3), Sequence(2));
     let bootstrapped = config(0, MEMBERS, Seal::Lazy).configuration;
@@ -182,24 +182,24 @@ fn asking() -> Vec<u8> {
         ClientRequest::new(18, Admin::Roster),
         ClientRequest::new(19, Admin::ChangeMembers { change: Box::new(change), force: false }),
     ];
-    let mut asking = vec![0];
+    let mut client_requests = vec![0];
     for request in requests {
-        asking.extend([&[0x80][..], &encode(&request), &[0xe0]].concat());
+        client_requests.extend([&[0x80][..], &encode(&request), &[0xe0]].concat());
     }
-    asking
+    client_requests
 }
 
 /// Maximum number of messages in a sample.
-const HEARD_MAX: usize = 24;
+const SAMPLE_MESSAGES_MAX: usize = 24;
 
-/// Records the messages that the leader and the follower receive while `act` runs, each as an input.
-fn recorded(act: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
-    let mut cluster = scene().cluster.clone();
-    act(&mut cluster);
+/// Records the messages that the leader and the follower receive while `run` runs, each as an input.
+fn recorded(run: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
+    let mut cluster = fixture().cluster.clone();
+    run(&mut cluster);
     [0, 1].map(|role| {
         let (id, others) = roles(role);
         let mut input = vec![role];
-        for envelope in cluster.observer.0.iter().filter(|envelope| envelope.to == id).take(HEARD_MAX) {
+        for envelope in cluster.observer.0.iter().filter(|envelope| envelope.to == id).take(SAMPLE_MESSAGES_MAX) {
             input.push(u8::from(envelope.from == others[1]));
             input.extend(encode(&envelope.message));
             input.push(0xc0);
@@ -252,11 +252,11 @@ mod tests {
         }
     }
 
-    /// A copy of the frame in which the number at `place` of its header is replaced.
-    fn with_number(frame: &[u8], place: usize, number: u64) -> Option<Vec<u8>> {
+    /// A copy of the frame in which the number at `offset` of its header is replaced.
+    fn with_number(frame: &[u8], offset: usize, number: u64) -> Option<Vec<u8>> {
         let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
         let (header, payload) = frame[HEAD_LEN..].split_at(header_len);
-        let old = 1 + header[place..].iter().position(|byte| *byte < 0x80)?;
+        let old = 1 + header[offset..].iter().position(|byte| *byte < 0x80)?;
         let mut encoded = Vec::new();
         let mut left = number;
         while left >= 0x80 {
@@ -264,7 +264,7 @@ mod tests {
             left >>= 7;
         }
         encoded.push(left as u8);
-        let header = [&header[..place], &encoded, &header[place + old..]].concat();
+        let header = [&header[..offset], &encoded, &header[offset + old..]].concat();
         let mut head = frame[..HEAD_LEN].to_vec();
         head[4..8].copy_from_slice(&(header.len() as u32).to_le_bytes());
         Some([&head, header.as_slice(), payload].concat())
@@ -272,22 +272,22 @@ mod tests {
 
     /// Replaces each number in real messages by zero, one, and values at the ends of ranges.
     #[test]
-    fn no_number_in_a_message_is_too_large_or_too_small() {
+    fn boundary_values_in_messages_never_panic() {
         let edges = [0, 1, 63, u64::from(u32::MAX), u64::MAX >> 1, u64::MAX - 1, u64::MAX];
-        let mut heard = 0;
+        let mut decoded = 0;
         for (role, step, frame) in frames() {
             let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
-            for (place, edge) in (0..header_len).flat_map(|place| edges.map(|edge| (place, edge))) {
-                let Some(changed) = with_number(&frame, place, edge) else { continue };
+            for (offset, edge) in (0..header_len).flat_map(|offset| edges.map(|edge| (offset, edge))) {
+                let Some(changed) = with_number(&frame, offset, edge) else { continue };
                 let repaired = with_checksums::<PeerMessage>(&changed);
-                heard += usize::from(decode_frame::<PeerMessage>(&Bytes::from(repaired)).is_ok());
+                decoded += usize::from(decode_frame::<PeerMessage>(&Bytes::from(repaired)).is_ok());
                 let pause = vec![0xe0; 4];
                 let input = [&[role, step], changed.as_slice(), &pause, &[step], &frame, &pause].concat();
                 let hex: String = input.iter().map(|byte| format!("{byte:02x}")).collect();
                 let result = std::panic::catch_unwind(|| conversation(&input));
-                assert!(result.is_ok(), "{edge} at {place} of {frame:02x?}: {hex}");
+                assert!(result.is_ok(), "{edge} at {offset} of {frame:02x?}: {hex}");
             }
         }
-        assert!(heard > 1000, "only {heard} changed messages decode");
+        assert!(decoded > 1000, "only {decoded} changed messages decode");
     }
 }

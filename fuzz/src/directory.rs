@@ -136,7 +136,7 @@ impl Directory {
     }
 
     /// Makes a range of a file unreadable.
-    pub fn lose(&mut self, file: FileId, range: Range<usize>) {
+    pub fn make_unreadable(&mut self, file: FileId, range: Range<usize>) {
         self.files.get_mut(&file).expect("a file that exists").unreadable.push(range);
     }
 }
@@ -210,14 +210,14 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_directory_is_written_down_and_read_back() {
+    fn directory_encoding_round_trips() {
         let mut directory = Directory::default();
         let head = Bytes::from_static(b"head\0\0and more\0\0\0\0\0\0\0\0\0\0tail");
         directory.perform(&DiskAction::Create { file: FileId::Identity, size: 100, head });
         directory.perform(&DiskAction::Create { file: FileId::Segment(3), size: 100_000, head: Bytes::new() });
         let writes = vec![(7, Bytes::from_static(b"x")), (9_000, Bytes::from(vec![1; 70_000]))];
         assert_eq!(directory.perform(&DiskAction::Write { file: FileId::Segment(3), writes }), DiskResult::Done);
-        directory.lose(FileId::Segment(3), 50..60);
+        directory.make_unreadable(FileId::Segment(3), 50..60);
         let input = directory.encode();
         assert!(input.len() < 70_200, "{}", input.len());
         assert_eq!(Directory::decode(&input), directory);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_that_do_not_fit_are_cut() {
+    fn out_of_range_steps_are_clamped() {
         let input = [&[0, 1][..], &[255; 4], &[1], &200u32.to_le_bytes(), &[255; 2], b"abc"].concat();
         let mut directory = Directory::decode(&input);
         assert_eq!(directory.files(), Ok(vec![(FileId::Segment(1), SIZE_MAX as u64)]));

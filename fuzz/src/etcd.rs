@@ -1,5 +1,5 @@
 //! The connection of an etcd client: HTTP/2 with gRPC, or HTTP/1.1 with JSON, and the messages in it. A store executes
-//! what the gateway makes of them.
+//! the requests that the gateway translates them to.
 
 use bytes::Bytes;
 use http::Response;
@@ -19,10 +19,10 @@ use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
 
 const CONNECTION: ConnectionId = ConnectionId(1);
-/// Turns after which a client that asks for nothing more has its answer.
+/// Maximum number of turns until the gateway is idle after the last request.
 const TURNS_MAX: usize = 100;
 
-/// Whatever arrives, the gateway never panics, and comes to rest.
+/// For any input, the gateway never panics, and becomes idle.
 pub fn etcd_connection(bytes: &[u8]) {
     let (mut gateway, mut store) = (Gateway::new("http", Limits::default(), 1), Store::new(StoreLimits::default()));
     gateway.connect(CONNECTION);

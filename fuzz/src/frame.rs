@@ -20,7 +20,7 @@ pub fn peer_frame(bytes: &[u8]) {
     check::<PeerMessage>(bytes);
     // The frames are read as control messages, and as the content of a piece of bulk data.
     let frames = with_checksums::<PeerMessage>(bytes);
-    let piece = Piece { frame: Some(()), range: 0..frames.len(), is_last: true, wants_echo: true, has_backlog: false };
+    let piece = Piece { frame: Some(()), range: 0..frames.len(), is_last: true, wants_ack: true, has_backlog: false };
     for stream in [bytes, &[&piece.head()[..], &frames, &frames].concat()] {
         let part = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
         assert_eq!(read_link([stream]), read_link(stream.chunks(part)), "cut into parts of {part} bytes");
@@ -59,7 +59,7 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     }
 }
 
-/// However the bytes of a link are divided, the same messages must result, followed by the same error.
+/// Every split of the bytes into reads must produce the same messages and the same error.
 fn check_stream<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     let whole = read_all::<M>([bytes]);
     let part = 1 + bytes.last().map_or(0, |byte| usize::from(*byte));
@@ -111,7 +111,7 @@ fn batch() -> Batch {
     builder.push(&Command::Request { session: SESSION, sequence: Sequence(1), acked: Sequence(0), payload });
     builder.push(&Command::KeepAlive { session: SESSION });
     builder.push(&Command::Close { session: SESSION });
-    builder.finish(Stamp::of_nobody(Time(7)))
+    builder.finish(Stamp::without_leader(Time(7)))
 }
 
 /// One frame of each shape that a peer sends, and an input with two frames.

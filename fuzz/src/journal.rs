@@ -62,8 +62,8 @@ fn check_journal(mut directory: Directory, seal: Seal) {
     let (_, again) = open(&mut directory, seal).expect("a directory that opened opens again");
     assert!(again.identity.incarnation > recovered.identity.incarnation, "every incarnation has its own number");
     assert_eq!(
-        unnumbered(&again),
-        unnumbered(&recovered),
+        without_incarnation(&again),
+        without_incarnation(&recovered),
         "two openings of the same directory recover different states"
     );
 
@@ -77,7 +77,7 @@ fn check_journal(mut directory: Directory, seal: Seal) {
 }
 
 /// Everything except the incarnation, which changes with each start.
-fn unnumbered(recovered: &Recovered) -> Recovered {
+fn without_incarnation(recovered: &Recovered) -> Recovered {
     let mut recovered = recovered.clone();
     recovered.identity.incarnation = Default::default();
     recovered
@@ -135,7 +135,7 @@ fn settle(journal: &mut Journal, directory: &mut Directory) {
 const OPERATIONS_MAX: usize = 1000;
 const OWNER: NodeId = NodeId(0);
 
-/// Tests a complete node that is alone in its cluster. Whatever numbers a valid checksum covers, the node must open or
+/// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
 /// give a reason. After opening it must become leader and execute the recovered entries, unless it would first have to
 /// fill a gap of millions.
 fn check_node(directory: Directory, seal: Seal) {
@@ -150,7 +150,7 @@ fn check_node(directory: Directory, seal: Seal) {
     }
     cluster.member(OWNER).is_disk_paused = false;
     for _ in 0..30 {
-        cluster::pass_time(&mut cluster, OWNER);
+        cluster::advance_time(&mut cluster, OWNER);
     }
     assert_eq!(cluster.observer.0, [], "a node that is alone has nobody to talk to");
 }
@@ -189,7 +189,7 @@ fn batch(payload: usize) -> Batch {
     let session = SessionId { index: Index(1), position: 0 };
     let payload = Bytes::from(vec![b'p'; payload]);
     builder.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
-    builder.finish(Stamp::of_nobody(Time(1)))
+    builder.finish(Stamp::without_leader(Time(1)))
 }
 
 /// Directories as nodes left them, of several ages and with some damage.
@@ -199,37 +199,37 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     for action in journal::format(NodeId(0), DiskNonce(7), &configuration) {
         fresh.perform(&action);
     }
-    let first = live(fresh.clone(), |life| {
-        life.journal.found(configuration.cluster_id(&[DiskNonce(7)]), vec![DiskNonce(7)]);
-        life.journal.promise(View { round: 1, node: NodeId(0) });
-        (1..=5).for_each(|index| life.accept(index));
-        life.append(Record::CommitIndex { index: Index(3) });
+    let first = run_incarnation(fresh.clone(), |instance| {
+        instance.journal.record_bootstrap(configuration.cluster_id(&[DiskNonce(7)]), vec![DiskNonce(7)]);
+        instance.journal.promise(View { round: 1, node: NodeId(0) });
+        (1..=5).for_each(|index| instance.accept(index));
+        instance.append(Record::CommitIndex { index: Index(3) });
     });
-    let second = live(first.clone(), |life| {
-        life.append(Record::Committed { index: Index(4), batch: batch(4) });
-        (6..=9).for_each(|index| life.accept(index));
-        life.append(Record::CommitIndex { index: Index(6) });
+    let second = run_incarnation(first.clone(), |instance| {
+        instance.append(Record::Committed { index: Index(4), batch: batch(4) });
+        (6..=9).for_each(|index| instance.accept(index));
+        instance.append(Record::CommitIndex { index: Index(6) });
     });
-    let long = live(first.clone(), |life| (6..=40).for_each(|index| life.accept(index)));
-    let crashed = live(first.clone(), |life| {
-        life.journal.append(Record::Accepted { view: VIEW, index: Index(6), batch: batch(6) });
-        life.journal.append(Record::Accepted { view: VIEW, index: Index(7), batch: batch(7) });
+    let long = run_incarnation(first.clone(), |instance| (6..=40).for_each(|index| instance.accept(index)));
+    let crashed = run_incarnation(first.clone(), |instance| {
+        instance.journal.append(Record::Accepted { view: VIEW, index: Index(6), batch: batch(6) });
+        instance.journal.append(Record::Accepted { view: VIEW, index: Index(7), batch: batch(7) });
         let mut out = Vec::new();
-        life.journal.flush(Time::ZERO, &mut out);
+        instance.journal.flush(Time::ZERO, &mut out);
         for output in out {
             let Output::Disk { action, .. } = output else { continue };
-            life.directory.perform(&action);
+            instance.directory.perform(&action);
         }
     });
-    let apart = live(first.clone(), |life| {
-        life.append(Record::Accepted { view: VIEW, index: Index(1 << 40), batch: batch(1) });
+    let sparse = run_incarnation(first.clone(), |instance| {
+        instance.append(Record::Accepted { view: VIEW, index: Index(1 << 40), batch: batch(1) });
     });
-    let promised = live(first.clone(), |life| {
-        life.journal.promise(View { round: 3 * View::ROUND_MAX, node: NodeId(0) });
-        life.accept(6);
+    let promised = run_incarnation(first.clone(), |instance| {
+        instance.journal.promise(View { round: 3 * View::ROUND_MAX, node: NodeId(0) });
+        instance.accept(6);
     });
-    let mut rotten = second.clone();
-    for (_, bytes) in rotten.contents() {
+    let mut corrupted = second.clone();
+    for (_, bytes) in corrupted.contents() {
         // Damages the last payload of each segment, but not its id.
         if let Some(last) = bytes.windows(4).rposition(|four| four == b"pppp") {
             bytes[last] ^= 1;
@@ -242,23 +242,23 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         .filter_map(|(file, bytes)| holds_batches(bytes).then_some((file, bytes.len())))
         .last()
         .expect("a segment holds a batch");
-    unreadable.lose(last, 8192..size);
+    unreadable.make_unreadable(last, 8192..size);
     let snapshot = snapshotted(fresh.clone());
     let mut lost = snapshot.clone();
     let (file, size) = lost
         .contents()
         .find_map(|(file, bytes)| matches!(file, FileId::Snapshot(_)).then_some((file, bytes.len())))
         .expect("it has taken snapshots");
-    lost.lose(file, 4096..size);
+    lost.make_unreadable(file, 4096..size);
     let all = [
         ("fresh", fresh),
         ("first", first),
         ("second", second),
         ("long", long),
         ("crashed", crashed),
-        ("rotten", rotten),
+        ("rotten", corrupted),
         ("unreadable", unreadable),
-        ("apart", apart),
+        ("apart", sparse),
         ("promised", promised),
         ("snapshot", snapshot),
         ("snapshot_lost", lost),
@@ -289,12 +289,12 @@ fn snapshotted(fresh: Directory) -> Directory {
 
 const VIEW: View = View { round: 1, node: NodeId(0) };
 
-struct Life {
+struct OpenJournal {
     journal: Journal,
     directory: Directory,
 }
 
-impl Life {
+impl OpenJournal {
     fn accept(&mut self, index: u64) {
         self.append(Record::Accepted { view: VIEW, index: Index(index), batch: batch(index as usize) });
     }
@@ -305,13 +305,13 @@ impl Life {
     }
 }
 
-/// Opens a directory, runs `act` on its journal, and returns the resulting directory.
-fn live(mut directory: Directory, act: impl FnOnce(&mut Life)) -> Directory {
+/// Opens a directory, runs `run` on its journal, and returns the resulting directory.
+fn run_incarnation(mut directory: Directory, run: impl FnOnce(&mut OpenJournal)) -> Directory {
     let (mut journal, _) = open(&mut directory, Seal::Lazy).expect("a sound directory opens");
     settle(&mut journal, &mut directory);
-    let mut life = Life { journal, directory };
-    act(&mut life);
-    life.directory
+    let mut instance = OpenJournal { journal, directory };
+    run(&mut instance);
+    instance.directory
 }
 
 #[cfg(test)]
@@ -339,12 +339,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_refuses_directories_that_no_node_can_have_written() {
+    fn impossible_directories_are_refused() {
         let refused = |wanted: &str| {
             let (_, input) = samples().into_iter().find(|(name, _)| *name == wanted).expect("a sample");
             start(Directory::decode(&input), Seal::Lazy).expect_err("it does not open")
         };
-        assert!(matches!(refused("apart"), OpenError::Apart(_)));
+        assert!(matches!(refused("apart"), OpenError::LogGap(_)));
         assert!(matches!(refused("promised"), OpenError::Promise(_)));
     }
 

@@ -6,7 +6,7 @@
 //! | `peer_frame` | a peer link | never panics; the same messages and the same error however the bytes are divided; a decoded message can be encoded and decoded again |
 //! | `client_frame` | a client connection, in both directions | the same |
 //! | `conversation` | the links of a running node | never panics on messages of peers and clients; all of its replies fit a frame |
-//! | `etcd_connection` | a connection of a client of etcd | never panics; comes to rest |
+//! | `etcd_connection` | a connection of a client of etcd | never panics; becomes idle |
 //! | `service_request` | a client's payload, a user's command line, a reply | equal stores stay equal; an accepted read changes nothing; replies can be decoded |
 //! | `journal_image` | a data directory | is refused with a reason or opened; recovering twice gives the same result; later records are recovered too |
 //! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the promised hash, however the bytes are divided; a new snapshot of it is identical |
@@ -35,18 +35,23 @@ pub struct Target {
     /// The function that must not panic.
     pub body: fn(&[u8]),
     /// The number of inputs that `tests/replay.rs` generates, which take about a second.
-    pub drawn: u32,
-    /// Valid inputs by name, used as seeds of the corpus. Every call returns the same.
+    pub mutations: u32,
+    /// Valid inputs by name, used as seeds of the corpus. The result is deterministic.
     pub samples: fn() -> Vec<(&'static str, Vec<u8>)>,
 }
 
 pub const TARGETS: [Target; 8] = [
-    Target { name: "peer_frame", body: frame::peer_frame, drawn: 20_000, samples: frame::peer_samples },
-    Target { name: "client_frame", body: frame::client_frame, drawn: 20_000, samples: frame::client_samples },
-    Target { name: "conversation", body: conversation::conversation, drawn: 20_000, samples: conversation::samples },
-    Target { name: "etcd_connection", body: etcd::etcd_connection, drawn: 10_000, samples: etcd::samples },
-    Target { name: "service_request", body: service::service_request, drawn: 20_000, samples: service::samples },
-    Target { name: "journal_image", body: journal::journal_image, drawn: 3_000, samples: journal::samples },
-    Target { name: "snapshot_stream", body: snapshot::snapshot_stream, drawn: 20_000, samples: snapshot::samples },
-    Target { name: "scenario_text", body: scenario::scenario_text, drawn: 20_000, samples: scenario::samples },
+    Target { name: "peer_frame", body: frame::peer_frame, mutations: 20_000, samples: frame::peer_samples },
+    Target { name: "client_frame", body: frame::client_frame, mutations: 20_000, samples: frame::client_samples },
+    Target {
+        name: "conversation",
+        body: conversation::conversation,
+        mutations: 20_000,
+        samples: conversation::samples,
+    },
+    Target { name: "etcd_connection", body: etcd::etcd_connection, mutations: 10_000, samples: etcd::samples },
+    Target { name: "service_request", body: service::service_request, mutations: 20_000, samples: service::samples },
+    Target { name: "journal_image", body: journal::journal_image, mutations: 3_000, samples: journal::samples },
+    Target { name: "snapshot_stream", body: snapshot::snapshot_stream, mutations: 20_000, samples: snapshot::samples },
+    Target { name: "scenario_text", body: scenario::scenario_text, mutations: 20_000, samples: scenario::samples },
 ];

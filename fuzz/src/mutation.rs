@@ -14,7 +14,7 @@ pub struct Mutator {
 }
 
 /// Maximum length of a purely random input.
-const INVENTED_MAX: u64 = 300;
+const RANDOM_LEN_MAX: u64 = 300;
 /// Maximum number of additional changes to an input.
 const CHANGES_MAX: u64 = 6;
 /// Values at which lengths, counts and indexes tend to go wrong.
@@ -26,14 +26,14 @@ impl Mutator {
         Self { rng: ChaCha8Rng::seed_from_u64(seed), corpus }
     }
 
-    /// The next input: usually a member of the corpus with a few changes, sometimes random bytes.
+    /// The next input: usually a corpus entry with a few changes, sometimes random bytes.
     pub fn input(&mut self) -> Vec<u8> {
         if self.corpus.is_empty() || self.below(16) == 0 {
-            let mut noise = vec![0; self.below(INVENTED_MAX) as usize];
+            let mut noise = vec![0; self.below(RANDOM_LEN_MAX) as usize];
             self.rng.fill_bytes(&mut noise);
             return noise;
         }
-        let mut input = self.member();
+        let mut input = self.corpus_entry();
         for _ in 0..=self.below(CHANGES_MAX) {
             self.change(&mut input);
         }
@@ -56,7 +56,7 @@ impl Mutator {
                 input[at..at + width].copy_from_slice(&edge[..width]);
             }
             _ => {
-                let other = self.member();
+                let other = self.corpus_entry();
                 let from = self.below(other.len() as u64 + 1) as usize;
                 input.truncate(at);
                 input.extend_from_slice(&other[from..]);
@@ -64,9 +64,9 @@ impl Mutator {
         }
     }
 
-    fn member(&mut self) -> Vec<u8> {
-        let place = self.below(self.corpus.len() as u64) as usize;
-        self.corpus[place].clone()
+    fn corpus_entry(&mut self) -> Vec<u8> {
+        let index = self.below(self.corpus.len() as u64) as usize;
+        self.corpus[index].clone()
     }
 
     fn below(&mut self, limit: u64) -> u64 {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seed_decides_and_changes_are_many() {
+    fn mutations_are_deterministic_and_diverse() {
         let draw = |seed| {
             let mut mutator = Mutator::new(seed, vec![(0..100).collect(), (50..200).collect()]);
             (0..1000).map(|_| mutator.input()).collect::<Vec<_>>()

@@ -13,7 +13,7 @@ pub fn scenario_text(bytes: &[u8]) {
         }
         Err(error) => {
             assert!((1..=text.lines().count().max(1)).contains(&error.line), "there is no line {}", error.line);
-            assert!(!error.problem.is_empty(), "refused without a reason");
+            assert!(!error.message.is_empty(), "refused without a reason");
         }
     }
 }

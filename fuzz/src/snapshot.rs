@@ -10,22 +10,22 @@ use iosdb_store::{Operation, Store};
 
 /// Length of an input's header: the index and the state hash that the snapshot claims to have.
 const HEAD: usize = 16;
-/// The size of the pieces in which the stream is also processed. Any size must give the same result.
-const PIECE: usize = 7;
+/// The size of the chunks in which the stream is also processed. Any size must give the same result.
+const CHUNK_SIZE: usize = 7;
 
-/// Restores a snapshot stream as a whole and in pieces. Both must fail, or both must give the same state. A snapshot of
+/// Restores a snapshot stream as a whole and in chunks. Both must fail, or both must give the same state. A snapshot of
 /// that state must restore to it again.
 pub fn snapshot_stream(bytes: &[u8]) {
     let Some((head, stream)) = bytes.split_first_chunk::<HEAD>() else { return };
     let [index, state_hash] = [&head[..8], &head[8..]].map(|n| u64::from_le_bytes(n.try_into().expect("eight bytes")));
     let whole = restore(index, state_hash, [stream]);
-    let pieces = restore(index, state_hash, stream.chunks(PIECE));
-    assert_eq!(whole.is_ok(), pieces.is_ok(), "dividing a stream changes its result");
-    if let (Ok(mut whole), Ok(pieces)) = (whole, pieces) {
-        assert_eq!(whole.state_hash(), pieces.state_hash());
+    let chunks = restore(index, state_hash, stream.chunks(CHUNK_SIZE));
+    assert_eq!(whole.is_ok(), chunks.is_ok(), "dividing a stream changes its result");
+    if let (Ok(mut whole), Ok(chunks)) = (whole, chunks) {
+        assert_eq!(whole.state_hash(), chunks.state_hash());
         let again = take(&mut whole);
-        let back = restore(index, state_hash, [&again[..]]).expect("a snapshot can be restored");
-        assert_eq!(back.state_hash(), whole.state_hash());
+        let restored = restore(index, state_hash, [&again[..]]).expect("a snapshot can be restored");
+        assert_eq!(restored.state_hash(), whole.state_hash());
     }
 }
 
@@ -40,20 +40,20 @@ fn blank() -> Machine<Store> {
 fn restore<'a>(
     index: u64,
     state_hash: u64,
-    pieces: impl IntoIterator<Item = &'a [u8]>,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Machine<Store>, SnapshotError> {
     let mut restorer = Restorer::begin(&blank(), &genesis());
-    for piece in pieces {
-        restorer.take(piece)?;
+    for chunk in chunks {
+        restorer.take(chunk)?;
     }
     restorer.finish(Index(index), state_hash).map(|(machine, _)| machine)
 }
 
 fn take(machine: &mut Machine<Store>) -> Vec<u8> {
-    let mut taking = Snapshotter::begin(machine, &ConfigurationHistory::new(genesis()));
+    let mut snapshotter = Snapshotter::begin(machine, &ConfigurationHistory::new(genesis()));
     let mut stream = Vec::new();
-    while !taking.is_over() {
-        stream.extend(taking.block(machine, 64, <[u8]>::to_vec).into_iter().flatten());
+    while !snapshotter.is_over() {
+        stream.extend(snapshotter.block(machine, 64, <[u8]>::to_vec).into_iter().flatten());
     }
     machine.snapshot_end();
     stream
@@ -66,7 +66,12 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         for (index, commands) in (1..).map(Index).zip(batches) {
             let mut builder = BatchBuilder::default();
             commands.iter().for_each(|command| builder.push(command));
-            machine.apply(index, &builder.finish(Stamp::of_nobody(Time(index.0))), &mut Vec::new(), &mut Vec::new());
+            machine.apply(
+                index,
+                &builder.finish(Stamp::without_leader(Time(index.0))),
+                &mut Vec::new(),
+                &mut Vec::new(),
+            );
         }
         let head = [machine.applied().0, machine.state_hash()].map(u64::to_le_bytes).concat();
         [head, take(&mut machine)].concat()
@@ -78,13 +83,13 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         vec![Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload }]
     };
     let register = vec![Command::Register, Command::Register];
-    let strange = vec![Command::Request {
+    let malformed = vec![Command::Request {
         session,
         sequence: Sequence(40),
         acked: Sequence(3),
         payload: Bytes::from_static(b"?"),
     }];
-    let full: Vec<_> = [register.clone()].into_iter().chain((1..9).map(put)).chain([strange]).collect();
+    let full: Vec<_> = [register.clone()].into_iter().chain((1..9).map(put)).chain([malformed]).collect();
     vec![("nothing", sample(&[])), ("sessions", sample(&[register])), ("full", sample(&full))]
 }
 
@@ -94,7 +99,7 @@ mod tests {
     use crate::mutation::Mutator;
 
     #[test]
-    fn the_samples_are_states_and_few_other_streams_are() {
+    fn samples_restore_and_most_mutations_do_not() {
         let is_state = |input: &[u8]| {
             let number = |at: usize| u64::from_le_bytes(input[at..at + 8].try_into().expect("eight bytes"));
             restore(number(0), number(8), [&input[HEAD..]]).is_ok()
@@ -102,9 +107,9 @@ mod tests {
         let corpus: Vec<Vec<u8>> = samples().into_iter().map(|(_, input)| input).collect();
         assert!(corpus.iter().all(|input| is_state(input)));
         let mut mutator = Mutator::new(1, corpus.clone());
-        let drawn: Vec<Vec<u8>> = (0..1000).map(|_| mutator.input()).collect();
-        let states = drawn.iter().filter(|input| input.len() >= HEAD && is_state(input)).count();
-        let samples = drawn.iter().filter(|input| corpus.contains(input)).count();
+        let mutated: Vec<Vec<u8>> = (0..1000).map(|_| mutator.input()).collect();
+        let states = mutated.iter().filter(|input| input.len() >= HEAD && is_state(input)).count();
+        let samples = mutated.iter().filter(|input| corpus.contains(input)).count();
         assert!(states >= samples && states < samples + 50, "{states} of 1000, {samples} of them samples");
     }
 }

@@ -20,14 +20,14 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-struct Counting;
+struct StampFilter;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 static CALLS: AtomicUsize = AtomicUsize::new(0);
 
 // SAFETY: every call is passed to the system allocator unchanged; counting only touches its own atomics.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for StampFilter {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let live = LIVE.fetch_add(layout.size(), Relaxed) + layout.size();
         PEAK.fetch_max(live, Relaxed);
@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: StampFilter = StampFilter;
 
 struct Cost {
     peak: usize,
@@ -59,12 +59,12 @@ fn cost(work: impl FnOnce()) -> Cost {
 }
 
 #[test]
-fn memory_follows_bytes_that_arrived_not_bytes_that_were_announced() {
-    lengths_over_the_limit_cost_nothing();
-    announced_payloads_cost_what_has_arrived();
+fn allocation_is_bounded_by_received_bytes() {
+    oversized_lengths_allocate_nothing();
+    announced_payloads_allocate_only_received_bytes();
     counts_in_headers_cost_at_most_a_megabyte();
-    a_link_in_good_order_allocates_by_the_chunk();
-    a_cluster_in_good_order_allocates_by_the_batch();
+    healthy_link_allocates_per_chunk();
+    healthy_cluster_allocates_per_batch();
 }
 
 fn head<M: Framed>(header: usize, payload: usize, body: &[u8]) -> Vec<u8> {
@@ -76,7 +76,7 @@ fn head<M: Framed>(header: usize, payload: usize, body: &[u8]) -> Vec<u8> {
     head
 }
 
-fn lengths_over_the_limit_cost_nothing() {
+fn oversized_lengths_allocate_nothing() {
     for lengths in [(100 << 20, 0), (0, 100 << 20), (0, u32::MAX as usize), (u32::MAX as usize, u32::MAX as usize)] {
         let head = head::<PeerMessage>(lengths.0, lengths.1, &[]);
         let mut reader = FrameReader::<PeerMessage>::default();
@@ -85,7 +85,7 @@ fn lengths_over_the_limit_cost_nothing() {
     }
 }
 
-fn announced_payloads_cost_what_has_arrived() {
+fn announced_payloads_allocate_only_received_bytes() {
     let sent = [head::<PeerMessage>(1, 31 << 20, &[]), vec![0; 100]].concat();
     let mut reader = FrameReader::<PeerMessage>::default();
     let cost = cost(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut SmallPayloads::default()), Ok(None)));
@@ -107,7 +107,7 @@ fn counts_in_headers_cost_at_most_a_megabyte() {
     }
 }
 
-fn a_link_in_good_order_allocates_by_the_chunk() {
+fn healthy_link_allocates_per_chunk() {
     let heartbeat =
         PeerMessage::Heartbeat { view: View { round: 1, node: NodeId(0) }, round: 1, commit_index: Index(1) };
     let session = SessionId { index: Index(1), position: 0 };
@@ -130,7 +130,7 @@ fn a_link_in_good_order_allocates_by_the_chunk() {
         let (sequence, acked) = (Sequence(1), Sequence(0));
         builder.push(&Command::Request { session, sequence, acked, payload: payload.clone() });
     });
-    check_link(&accept(builder.finish(Stamp::of_nobody(Time(1)))), 1000, 3000);
+    check_link(&accept(builder.finish(Stamp::without_leader(Time(1)))), 1000, 3000);
 }
 
 fn accept(batch: Batch) -> PeerMessage {
@@ -157,7 +157,7 @@ fn check_link<M: Framed>(message: &M, times: usize, calls_max: usize) {
 /// Counts allocations of all three members and the client together. In the protocol, the cost of a batch must not grow
 /// with the number of its requests. Each request only costs its own encoding and the data that the store and the
 /// sessions keep.
-fn a_cluster_in_good_order_allocates_by_the_batch() {
+fn healthy_cluster_allocates_per_batch() {
     const BATCHES: usize = 640;
     for batch in [1, 16, 64] {
         let mut replicas = ReplicaCluster::new(batch);

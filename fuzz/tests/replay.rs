@@ -33,7 +33,7 @@ fn replay(name: &str) {
         run(target, name, bytes);
     }
     let mut mutator = Mutator::new(SEED, corpus.into_iter().map(|(_, bytes)| bytes).collect());
-    for number in 0..target.drawn {
+    for number in 0..target.mutations {
         run(target, &format!("drawn input {number}"), &mutator.input());
     }
 }

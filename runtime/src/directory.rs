@@ -56,7 +56,7 @@ const JOINING: &str = "JOINING";
 /// How long to wait for a lock that another process holds. It may be about to exit, as in `kill PID && ios serve ...`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Pause before an operation is repeated that the system refused for lack of resources.
+/// Delay before retrying an operation that failed for lack of resources.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A data directory that this process has locked. Dropping it releases the lock.
@@ -98,7 +98,7 @@ pub enum DirectoryError {
         /// The file or directory concerned.
         path: PathBuf,
         /// The attempted action, as a verb for the message.
-        doing: &'static str,
+        operation: &'static str,
         error: io::Error,
     },
 }
@@ -142,8 +142,8 @@ impl fmt::Display for DirectoryError {
                 "data directory {} belongs to {owner}, who could not use the files that root would write there",
                 path.display()
             ),
-            Self::Unusable { path, doing, error } => {
-                write!(f, "cannot {doing} {}: {error}", path.display())?;
+            Self::Unusable { path, operation, error } => {
+                write!(f, "cannot {operation} {}: {error}", path.display())?;
                 next_step(path, error).map_or(Ok(()), |next| write!(f, "; {next}"))
             }
         }
@@ -181,7 +181,7 @@ impl Directory {
     pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
         let Some(owner) = Owner::other_than_root(path) else { return Ok(()) };
         Err(match contents(path)? {
-            // The path is wrong, and nobody should be advised to change the owner of these files.
+            // The path is wrong, so the error must not advise changing the owner of these files.
             Contents::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
             _ => DirectoryError::OtherOwner { path: path.to_owned(), owner },
         })
@@ -236,8 +236,8 @@ impl Directory {
             .map_err(unusable(&path, "make"))
     }
 
-    /// The first configuration of this directory's cluster. After the bootstrap the directory decides, so that
-    /// `configured` may list the present members and settings. Only the application must be the same.
+    /// The genesis configuration of this directory's cluster. After the bootstrap the recorded one takes precedence, so
+    /// `configured` may list the current members and settings. Only the application must match.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_own = |recorded: &Configuration| {
@@ -247,7 +247,7 @@ impl Directory {
         self.recorded_genesis().filter(is_own).unwrap_or_else(|| configured.clone())
     }
 
-    /// Records the first configuration, unless the directory has it. A write that is cut off counts as none.
+    /// Records the genesis configuration, unless the directory has it. A torn write counts as absent.
     pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
             return Ok(());
@@ -392,13 +392,13 @@ fn check_formatted(path: &Path) -> Result<(), DirectoryError> {
 
 fn perform(steps: impl IntoIterator<Item = Step>) -> Result<(), DirectoryError> {
     for step in steps {
-        let (doing, path) = step.describe();
-        retry_on_shortage(|| step.perform()).map_err(unusable(path, doing))?;
+        let (operation, path) = step.describe();
+        retry_on_shortage(|| step.perform()).map_err(unusable(path, operation))?;
     }
     Ok(())
 }
 
-/// Repeats an action while the system lacks memory or file handles, which says nothing about the disk.
+/// Retries an action while the system lacks memory or file handles, which says nothing about the disk.
 #[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
 fn retry_on_shortage<T>(mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for attempt in 0_u32.. {
@@ -423,11 +423,11 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 
 /// Locks a file. If another process holds the lock, tries for at most `timeout`.
 #[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
-fn lock_file(path: &Path, mut lock: &File, how: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
+fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Duration) -> Result<(), DirectoryError> {
     const RETRY_INTERVAL: Duration = Duration::from_millis(20);
     let mut left = timeout;
     loop {
-        match flock(lock, how) {
+        match flock(lock, mode) {
             Err(Errno::WOULDBLOCK) if !left.is_zero() => {
                 thread::sleep(RETRY_INTERVAL);
                 left = left.saturating_sub(RETRY_INTERVAL);
@@ -441,9 +441,9 @@ fn lock_file(path: &Path, mut lock: &File, how: FlockOperation, timeout: Duratio
     Err(DirectoryError::Locked { path: path.to_owned(), pid })
 }
 
-fn unusable(path: &Path, doing: &'static str) -> impl FnOnce(io::Error) -> DirectoryError {
+fn unusable(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> DirectoryError {
     let path = path.to_owned();
-    move |error| DirectoryError::Unusable { path, doing, error }
+    move |error| DirectoryError::Unusable { path, operation, error }
 }
 
 enum Contents {
@@ -455,7 +455,7 @@ enum Contents {
     Unused(Identity),
     /// The directory of a node, or what is left of it.
     Used,
-    /// Files of something else, with the name of one of them.
+    /// Unrelated files, with the name of one of them.
     Foreign(String),
 }
 

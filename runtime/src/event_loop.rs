@@ -54,7 +54,7 @@ const RESPONSE_BYTES_PER_TURN: usize = 1 << 20;
 /// With answers for more connections than this, disk operations are submitted first: sending takes about as long as a
 /// sync.
 const DISK_FIRST_ABOVE: usize = 64;
-/// How long the loop goes on after the node has stopped, to send its last answers.
+/// How long the loop continues after the node has stopped, to send its last responses.
 const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
 /// Maximum number of readiness events taken from one poll.
 const EVENTS: usize = 1024;
@@ -107,7 +107,8 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// Only for peers: their payloads stay in the log for long, and would keep those of clients beside them in memory.
+    /// The read buffer for peers only. Their payloads stay in the log, and would pin the memory of client payloads in a
+    /// shared buffer.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     begun: Time,
@@ -153,7 +154,7 @@ impl<S: Service> EventLoop<S> {
     /// Runs until the node stops, fences itself, or polling fails.
     pub(crate) fn run(&mut self) -> End {
         let mut events = Events::with_capacity(EVENTS);
-        self.follow_members();
+        self.update_members();
         loop {
             if let Err(error) = self.wait(&mut events) {
                 return End::Poll(error);
@@ -172,11 +173,11 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Takes the members and their addresses from the node.
+    /// Copies the members and their addresses from the node to the links.
     #[cold]
-    fn follow_members(&mut self) {
+    fn update_members(&mut self) {
         let members = self.node.addresses().into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
-        self.peers.follow(self.clock.now(), &members, self.node.votes());
+        self.peers.set_members(self.clock.now(), &members, self.node.votes());
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
 
@@ -236,7 +237,7 @@ impl<S: Service> EventLoop<S> {
 
     /// Gives the client side the status of the node, if it waits for one.
     fn publish_status(&mut self, now: Time) {
-        // The first round may find requests that need more detail, or leave responses to pass on.
+        // The first pass may find requests that need more detail, or leave responses to deliver.
         for _ in 0..2 {
             let Some(detail) = self.clients.needs_status(now) else { return };
             let (status, service) = (self.node.status(), self.node.service());
@@ -250,21 +251,21 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Feeds all collected inputs to the node, then wakes it until nothing is due. Stops early if the answers become
-    /// too many, or if there is something to send or to write; the next iteration does the rest.
+    /// Feeds all collected inputs to the node, then wakes it until nothing is due. Stops early if the responses exceed
+    /// their budget, or if there is something to send or to write; the next iteration does the rest.
     fn step_all(&mut self) {
         let LoopState { inputs, out, begun, .. } = &mut self.state;
         // Taken once here: all inputs had arrived by this time.
         *begun = self.clock.now();
         let (mut seen, mut answers) = (out.len(), 0);
-        let mut is_enough = |out: &[Output]| {
+        let mut is_over_budget = |out: &[Output]| {
             answers += out[seen..].iter().map(response_length).sum::<usize>();
             seen = out.len();
             answers >= RESPONSE_BYTES_PER_TURN
         };
         while let Some(input) = inputs.pop_front() {
             self.node.step(self.clock.tick(), input, out);
-            if is_enough(out) {
+            if is_over_budget(out) {
                 return;
             }
         }
@@ -276,8 +277,8 @@ impl<S: Service> EventLoop<S> {
             let before = out.len();
             self.node.step(now, Input::Wake, out);
             // The node's next step may take long, and these outputs should not wait for it.
-            let leaves = out[before..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. }));
-            if is_enough(out) || leaves {
+            let has_io = out[before..].iter().any(|output| matches!(output, Output::Send { .. } | Output::Disk { .. }));
+            if is_over_budget(out) || has_io {
                 return;
             }
         }
@@ -310,7 +311,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// The report of the node, with everything that only its driver knows.
+    /// The report of the node, completed with the facts of the runtime.
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
         let ClientUsage { connections, memory, refusals, certificate } = self.usage();
@@ -369,7 +370,7 @@ impl<S: Service> EventLoop<S> {
         }
         self.slow.log_step(*begun, now);
         if members_changed {
-            self.follow_members();
+            self.update_members();
         }
         None
     }

@@ -1,6 +1,6 @@
 //! Facts about a member's process, disk and machine, for operators: `ios status`, `ios doctor` and the metrics page.
 //!
-//! A separate thread looks at disk space and memory every few seconds, because `statvfs` blocks while a network file
+//! A separate thread samples disk space and memory every few seconds, because `statvfs` blocks while a network file
 //! system hangs, and the event loop must not. A value that cannot be determined is zero.
 
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_core::{
     NodeId, Note, Output, Time,
-    message::{Filled, Host, PeerMessage, Storage},
+    message::{Host, PeerMessage, Storage, Utilization},
 };
 use iosdb_net::{
     clock::{process_processor_time, unix_ns},
@@ -45,8 +45,8 @@ pub(crate) struct Machine {
 
 #[derive(Clone, Copy, Default)]
 struct Usage {
-    disk: Filled,
-    memory: Filled,
+    disk: Utilization,
+    memory: Utilization,
 }
 
 impl Machine {
@@ -89,11 +89,11 @@ pub(crate) struct HostInfo {
     pub(crate) loopback: Arc<OnceLock<SocketAddr>>,
 }
 
-/// Counts the elections that this member takes part in because it misses its leader. They begin with a pre-vote. A
+/// Counts the elections that this member takes part in after an election timeout. They begin with a pre-vote. A
 /// transfer of leadership, an orderly stop and a new configuration raise the view without one, and do not count.
 pub(crate) struct Elections {
-    misses_leader: bool,
-    /// When the last ones were.
+    leader_timed_out: bool,
+    /// The times of the most recent elections.
     times: VecDeque<Time>,
     total: Counter,
 }
@@ -102,7 +102,7 @@ impl Elections {
     pub(crate) fn new(registry: &Registry) -> Self {
         let help = "Elections that began with an election timeout. Leadership transfers and orderly stops do not count";
         let total = registry.counter("ios_unplanned_elections_total", help);
-        Self { misses_leader: false, times: VecDeque::new(), total }
+        Self { leader_timed_out: false, times: VecDeque::new(), total }
     }
 
     /// Follows the outputs of the node.
@@ -111,12 +111,12 @@ impl Elections {
         match output {
             Output::Note(Note::PreVoteStarted { .. })
             | Output::Send { message: PeerMessage::PreVoteReply { missing_leader: true, .. }, .. } => {
-                self.misses_leader = true;
+                self.leader_timed_out = true;
             }
             Output::Note(Note::Leading { .. }) | Output::Send { message: PeerMessage::HeartbeatAck { .. }, .. } => {
-                self.misses_leader = false;
+                self.leader_timed_out = false;
             }
-            Output::Note(Note::Promised { .. }) if self.misses_leader => self.record(now),
+            Output::Note(Note::Promised { .. }) if self.leader_timed_out => self.record(now),
             _ => {}
         }
     }
@@ -131,21 +131,21 @@ impl Elections {
 }
 
 impl HostInfo {
-    /// The facts as they are now.
+    /// The current facts, for a report.
     pub(crate) fn report(&self, now: Time, sync_times: &SyncTimes, storage: Storage) -> Host {
         let Usage { disk, memory } = self.machine.latest();
-        let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::UNREST_WITHIN);
+        let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::ELECTIONS_PERIOD);
         Host {
             version: crate::VERSION.to_owned(),
             uptime: now.since(self.started),
             unix_ns: unix_ns(),
-            views_lately: recent.count() as u64,
+            recent_elections: recent.count() as u64,
             peer_addresses: self.peers.clone(),
             durable: self.durable,
             sync_p99: sync_times.p99(),
             disk,
             memory,
-            files: Filled { used: self.files_wanted, limit: open_files_max() },
+            files: Utilization { used: self.files_wanted, limit: open_files_max() },
             storage,
             loopback: self.loopback.get().map(SocketAddr::to_string),
             ..Host::default()
@@ -165,7 +165,7 @@ pub(crate) fn check_loopback(
 ) {
     let Some(own) = peers.get(&node).filter(|_| address.ip().is_loopback()).cloned() else { return };
     let others: Vec<String> = peers.values().filter(|peer| **peer != own).cloned().collect();
-    let look = move || {
+    let check = move || {
         let elsewhere = others.iter().find(|other| names::resolve(other).is_ok_and(|other| !other.ip().is_loopback()));
         if let Some(other) = elsewhere {
             let port = found.get_or_init(|| address).port();
@@ -176,18 +176,18 @@ pub(crate) fn check_loopback(
             );
         }
     };
-    let started = thread::Builder::new().name("lookup".to_owned()).spawn(look);
+    let started = thread::Builder::new().name("lookup".to_owned()).spawn(check);
     if let Err(error) = started {
         tracing::debug!(%error, "the addresses of other members are not checked");
     }
 }
 
 /// Used and total bytes of the file system that holds the data directory.
-fn disk(data: &Path) -> Filled {
-    let Ok(system) = rustix::fs::statvfs(data) else { return Filled::default() };
+fn disk(data: &Path) -> Utilization {
+    let Ok(system) = rustix::fs::statvfs(data) else { return Utilization::default() };
     // Space reserved for root counts as used.
     let used = system.f_blocks.saturating_sub(system.f_bavail);
-    Filled { used: used.saturating_mul(system.f_frsize), limit: system.f_blocks.saturating_mul(system.f_frsize) }
+    Utilization { used: used.saturating_mul(system.f_frsize), limit: system.f_blocks.saturating_mul(system.f_frsize) }
 }
 
 /// Declares the standard metrics of a process, which are read at each scrape.
@@ -233,19 +233,19 @@ pub fn memory_limit() -> u64 {
 
 /// Used memory and its limit: those of the machine, or of the control group with the lowest limit if that is less. Page
 /// cache does not count as used, because the system reclaims it on demand.
-fn memory() -> Filled {
+fn memory() -> Utilization {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let text = read("/proc/meminfo");
     let machine = number(&text, "MemTotal:")
         .zip(number(&text, "MemAvailable:"))
-        .map(|(total, available)| Filled { used: total.saturating_sub(available) << 10, limit: total << 10 });
+        .map(|(total, available)| Utilization { used: total.saturating_sub(available) << 10, limit: total << 10 });
     let group = group_memory(Path::new("/sys/fs/cgroup"), &read("/proc/self/cgroup"));
     machine.into_iter().chain(group).min_by_key(|memory| memory.limit).unwrap_or_default()
 }
 
 /// The memory of the control group with the lowest limit, among `groups` and those above them. `groups` has the format
 /// of `/proc/self/cgroup`. A container may see its own group at `root`, whatever its path is.
-fn group_memory(root: &Path, groups: &str) -> Option<Filled> {
+fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         // Version 2 names no controllers, and version 1 has a hierarchy for each.
@@ -256,7 +256,7 @@ fn group_memory(root: &Path, groups: &str) -> Option<Filled> {
         };
         let of_group = |group: &Path| {
             let read = |name| fs::read_to_string(root.join(group).join(name)).ok();
-            Some(Filled { limit: read(limit)?.trim().parse().ok()?, used: number(&read("memory.stat")?, used)? })
+            Some(Utilization { limit: read(limit)?.trim().parse().ok()?, used: number(&read("memory.stat")?, used)? })
         };
         Path::new(group.trim_start_matches('/')).ancestors().filter_map(of_group).min_by_key(|memory| memory.limit)
     };
@@ -285,14 +285,14 @@ mod tests {
             elections: Elections::new(&Registry::default()),
             loopback: Arc::default(),
         };
-        let late = Time::ZERO + Host::UNREST_WITHIN;
+        let late = Time::ZERO + Host::ELECTIONS_PERIOD;
         [Time(5), late, late].into_iter().for_each(|at| host_info.elections.record(at));
         let mut host = host_info.report(late + Span::nanos(5), &SyncTimes::default(), Storage::Writable);
         while host.memory.limit == 0 {
             thread::yield_now();
             host = host_info.report(late + Span::nanos(5), &SyncTimes::default(), Storage::Writable);
         }
-        assert_eq!((host.views_lately, host.uptime), (2, Host::UNREST_WITHIN));
+        assert_eq!((host.recent_elections, host.uptime), (2, Host::ELECTIONS_PERIOD));
         assert!(host.durable);
         assert!(0 < host.memory.used && host.memory.used <= host.memory.limit, "{host:?}");
         (0..100).for_each(|_| host_info.elections.record(late));

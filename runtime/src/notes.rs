@@ -75,7 +75,7 @@ kinds! {
     Admin "admin",
 }
 
-/// Warns if the node does not follow its option `heartbeat`.
+/// Warns if the node uses a shorter interval than its option `heartbeat`.
 pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     if let Some(heartbeat) = heartbeat {
         tracing::warn!(
@@ -128,7 +128,7 @@ impl NoteLog {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
         };
-        let limit = self.limits.entry((kind, about)).or_insert_with(|| LogLimiter::after(LOG_BURST));
+        let limit = self.limits.entry((kind, about)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
         if let Some(suppressed) = limit.record(now) {
             if suppressed > 0 {
                 tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");

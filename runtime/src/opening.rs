@@ -15,8 +15,8 @@ use std::{
     thread,
 };
 
-/// The handle by which the thread that opens the member adds listeners. Dropping it ends the serving, so that also
-/// happens after a panic.
+/// The handle by which the thread that opens the member adds listeners. Dropping it stops the temporary event loop,
+/// also after a panic.
 pub(crate) struct Opening<'w> {
     /// `None` marks the end.
     listeners: Sender<Option<(Listener, Scope)>>,

@@ -9,7 +9,7 @@
 
 use iosdb_core::{
     Input, Latencies, Output,
-    message::{Certificate, Filled, Refusals, Report},
+    message::{Certificate, Refusals, Report, Utilization},
 };
 pub(crate) use iosdb_gateway::MemberStatus;
 
@@ -40,9 +40,9 @@ pub(crate) struct Diagnostics {
 /// The part of a member's report that only the client side knows.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientUsage {
-    pub(crate) connections: Filled,
+    pub(crate) connections: Utilization,
     /// Bytes of incomplete requests and unsent responses.
-    pub(crate) memory: Filled,
+    pub(crate) memory: Utilization,
     /// The refusals at the limits of the client side, since the start.
     pub(crate) refusals: Refusals,
     pub(crate) certificate: Option<Certificate>,

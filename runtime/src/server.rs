@@ -27,7 +27,7 @@ use iosdb_net::{
     BoundSocket, ListenError, Listener, Timer,
     clock::{Clock, unix_ns},
     random,
-    tls::{BadFile, Certificates, TlsFiles},
+    tls::{Certificates, TlsFileError, TlsFiles},
 };
 use mio::{Poll, Waker};
 use std::{
@@ -49,7 +49,7 @@ const UNENCRYPTED: Option<&str> = Some("unencrypted: anyone who reaches it may u
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
     pub node: NodeId,
-    /// The configuration with which to bootstrap the cluster. Afterwards the data directory decides.
+    /// The configuration with which to bootstrap the cluster. Afterwards the recorded one takes precedence.
     pub configuration: Configuration,
     /// The options of the node.
     pub options: Options,
@@ -95,13 +95,13 @@ pub enum ServerError {
     /// Binding or listening failed.
     Listen(ListenError),
     /// A file for TLS cannot be used.
-    Tls(BadFile),
+    Tls(TlsFileError),
     /// `peers` has no address for this member.
     NoAddress(NodeId),
     /// Another system call failed.
     System {
         /// The attempted action, for the message.
-        doing: &'static str,
+        operation: &'static str,
         error: io::Error,
     },
 }
@@ -114,7 +114,7 @@ impl fmt::Display for ServerError {
             Self::Listen(error) => error.fmt(f),
             Self::Tls(bad) => write!(f, "the `etcd` address cannot speak TLS: {bad}"),
             Self::NoAddress(node) => write!(f, "{node} is not among the members, so it has no address to listen on"),
-            Self::System { doing, error } => write!(f, "cannot {doing}: {error}"),
+            Self::System { operation, error } => write!(f, "cannot {operation}: {error}"),
         }
     }
 }
@@ -346,8 +346,8 @@ fn open_node<S: Service>(
     };
     if !has_settings(&genesis) && !has_settings(node.configuration()) {
         tracing::warn!(
-            "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and change \
-             them with `ios cluster set`"
+            "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and \
+             change them with `ios cluster set`"
         );
     }
     Ok(node)
@@ -429,19 +429,20 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
     perform(&directory, None, action)
 }
 
-/// Runs `write`, which formats or changes a data directory. If root does that in the directory of another user, that
-/// user gets the files, even those of a failed attempt, and is returned.
+/// Runs `write`, which formats or changes a data directory. If root writes in the directory of another user, that user
+/// becomes the owner of the files, even after a failure. Returns that user.
 pub fn write_for_owner(
     data: &Path,
     write: impl FnOnce() -> Result<(), ServerError>,
 ) -> Result<Option<Owner>, ServerError> {
     let owner = Owner::other_than_root(data);
     let written = write();
-    let given = owner.map_or(Ok(()), |owner| owner.take_over(data)).map_err(ServerError::Directory);
+    let given = owner.map_or(Ok(()), |owner| owner.chown_directory(data)).map_err(ServerError::Directory);
     written.and(given).map(|()| owner)
 }
 
-/// Performs the operations that format a directory. Only restoring a backup needs others than that for the identity.
+/// Performs the operations that format a directory. `files` is needed only to restore a backup, which also writes a
+/// snapshot.
 fn perform(
     directory: &Directory,
     files: Option<&Files>,
@@ -463,6 +464,6 @@ fn perform(
     Ok(())
 }
 
-fn system(doing: &'static str) -> impl FnOnce(io::Error) -> ServerError {
-    move |error| ServerError::System { doing, error }
+fn system(operation: &'static str) -> impl FnOnce(io::Error) -> ServerError {
+    move |error| ServerError::System { operation, error }
 }

@@ -7,8 +7,8 @@
 //! | `consensus` | from then on, until a quorum had stored it: other members' disks, or the network |
 //! | `apply` | executing requests, and all other computation of the node |
 //!
-//! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited and say how
-//! many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
+//! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited and report
+//! how many were suppressed: a slow disk makes all requests slow, and the log is usually on that disk.
 
 use iosdb_core::{Caller, Index, Note, Span, Time};
 use iosdb_net::LogLimiter;

@@ -15,13 +15,13 @@ use std::{collections::BTreeMap, net::SocketAddr};
 const TIMEOUT: Span = Span::secs(20);
 
 /// A cluster of one member. Dropping it stops the server.
-struct Alone {
+struct SingleMember {
     server: Option<Server>,
     address: String,
     _root: tempfile::TempDir,
 }
 
-impl Alone {
+impl SingleMember {
     fn start() -> Self {
         Self::start_as(BTreeMap::new())
     }
@@ -54,7 +54,7 @@ impl Alone {
     }
 }
 
-impl Drop for Alone {
+impl Drop for SingleMember {
     fn drop(&mut self) {
         let server = self.server.take().unwrap();
         server.stopper().stop();
@@ -90,7 +90,7 @@ fn finish(driver: &mut Driver, operations: usize) -> Vec<Completion> {
 
 #[test]
 fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
-    let alone = Alone::start();
+    let alone = SingleMember::start();
     let options = DriverOptions { sessions: 7, connections: 2, client: ClientOptions::default() };
     let mut driver = Driver::new(std::slice::from_ref(&alone.address), options).unwrap();
     let deadline = driver.now() + TIMEOUT;
@@ -113,7 +113,7 @@ fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
 
 #[test]
 fn threads_share_a_store_that_takes_few_calls_at_a_time() {
-    let alone = Alone::start();
+    let alone = SingleMember::start();
     let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
     let store = iosdb_client::Store::with_options([&alone.address], TIMEOUT.into(), options).unwrap();
     std::thread::scope(|scope| {
@@ -129,7 +129,7 @@ fn threads_share_a_store_that_takes_few_calls_at_a_time() {
 fn an_unresolvable_name_does_not_affect_other_addresses() {
     // Other machines know the member by that name, but this one does not.
     let unresolvable = "gone.invalid:7200".to_owned();
-    let alone = Alone::start_as(BTreeMap::from([(NodeId(0), unresolvable.clone())]));
+    let alone = SingleMember::start_as(BTreeMap::from([(NodeId(0), unresolvable.clone())]));
     let addresses = [unresolvable, alone.address.clone()];
     let mut client = Driver::new(&addresses, DriverOptions::default()).unwrap();
     assert!(matches!(client.call(Access::Write, put(1), TIMEOUT).unwrap(), Outcome::Done { .. }));
@@ -137,7 +137,7 @@ fn an_unresolvable_name_does_not_affect_other_addresses() {
 
 #[test]
 fn a_turn_ends_on_time() {
-    let alone = Alone::start();
+    let alone = SingleMember::start();
     let mut driver = Driver::new(std::slice::from_ref(&alone.address), DriverOptions::default()).unwrap();
     let until = driver.now() + Span::micros(300);
     driver.turn(Some(until)).unwrap();

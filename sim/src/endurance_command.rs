@@ -20,9 +20,9 @@ pub struct EnduranceArgs {
 /// Runs the cluster. Returns the text to print, and whether the results are as expected.
 pub fn endurance(args: &EnduranceArgs) -> (String, bool) {
     let setup = endurance::setup(args.snapshot_interval, args.seed);
-    let stretches = endurance::run(&setup, args.commits, &usage);
-    let findings = endurance::findings(&stretches);
-    (endurance::text(&stretches, &findings), findings.iter().all(|finding| finding.holds))
+    let intervals = endurance::run(&setup, args.commits, &usage);
+    let findings = endurance::findings(&intervals);
+    (endurance::text(&intervals, &findings), findings.iter().all(|finding| finding.holds))
 }
 
 /// The resource usage of this process; only available on Linux.

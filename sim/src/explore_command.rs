@@ -1,6 +1,6 @@
 //! `sim explore`: searches all behaviours of a small cluster.
 
-use crate::{CUT_SHORT, EXPECTED, VIOLATED, print, run_command::duration};
+use crate::{EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION, print, run_command::duration};
 use clap::Args;
 use iosdb_sim::{
     Bounds, Trail,
@@ -66,18 +66,18 @@ pub fn run(args: &ExploreArgs) -> Result<u8, String> {
         Some(file) => replay(file),
         None => {
             let cluster = parsed(&format!("cluster {}", args.cluster))?.cluster;
-            let asked = Bounds { views: args.views, indexes: args.indexes, crashes: args.crashes };
-            let asked = if args.gate { GATE.to_vec() } else { Vec::from([(asked, args.change)]) };
+            let requested = Bounds { views: args.views, indexes: args.indexes, crashes: args.crashes };
+            let requested = if args.gate { GATE.to_vec() } else { Vec::from([(requested, args.change)]) };
             let setups: Vec<Setup> =
-                asked.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
+                requested.into_iter().flat_map(|(bounds, change)| setups(&cluster, bounds, change)).collect();
             if setups.is_empty() {
                 return Err("a change needs a leader; allow at least one election with --views".into());
             }
             let limit = args.limit.map(|limit| limit / setups.len() as u32);
-            let mut code = EXPECTED;
+            let mut code = EXIT_OK;
             for setup in setups {
                 code = code.max(search(args, &setup, limit)?);
-                if code == VIOLATED {
+                if code == EXIT_VIOLATION {
                     break;
                 }
             }
@@ -104,7 +104,7 @@ fn search(args: &ExploreArgs, setup: &Setup, time: Option<Duration>) -> Result<u
         Verdict::Broken(finding, trail) => (finding, trail),
         Verdict::Holds { pairs, forgotten, seconds } => {
             print(&format!("  checked: {pairs} merged pairs, {forgotten} forgotten messages; {seconds:.1} s\n"));
-            return Ok(if report.left == 0 { EXPECTED } else { CUT_SHORT });
+            return Ok(if report.left == 0 { EXIT_OK } else { EXIT_INCOMPLETE });
         }
     };
     print(&format!("VIOLATION of {}: {}\n{trail}", finding.0, finding.1));
@@ -115,7 +115,7 @@ fn search(args: &ExploreArgs, setup: &Setup, time: Option<Duration>) -> Result<u
     };
     save().map_err(|error| format!("cannot write {file}: {error}"))?;
     print(&format!("saved as {file}; see `sim explore --replay {file}` and `sim diagram {file} -o steps.html`\n"));
-    Ok(VIOLATED)
+    Ok(EXIT_VIOLATION)
 }
 
 fn replay(file: &PathBuf) -> Result<u8, String> {
@@ -132,5 +132,5 @@ fn replay(file: &PathBuf) -> Result<u8, String> {
         Expect::Violation(expected) => oracle == Some(expected),
     };
     print(&format!("{name}: {}\n", if expected { "as expected" } else { "not as expected" }));
-    Ok(if expected { EXPECTED } else { VIOLATED })
+    Ok(if expected { EXIT_OK } else { EXIT_VIOLATION })
 }

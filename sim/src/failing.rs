@@ -1,8 +1,8 @@
 //! Saves failed runs: a scenario file that reproduces the failure, and a shrunk one that explains it.
 
-use crate::report::Violated;
+use crate::report::ViolationRecord;
 use iosdb_sim::{
-    Failure, Oracle,
+    FailedRun, Oracle,
     internals::{BUDGET, Profile, shrink, world::World},
 };
 use std::{
@@ -15,39 +15,39 @@ use std::{
 const SHRUNK_MAX: usize = 3;
 
 /// Saves failures as scenario files.
-pub struct Saver {
+pub struct FailureSaver {
     folder: PathBuf,
     profile: Profile,
     /// How many more failures may be shrunk.
-    small: usize,
+    shrinks_left: usize,
     /// The properties for which a failure was shrunk.
     seen: BTreeSet<(Oracle, String)>,
 }
 
-impl Saver {
-    /// Saves the failures of `profile` in `folder`, and shrinks them if `small` is set.
-    pub fn new(folder: &Path, profile: Profile, small: bool) -> Self {
-        let small = if small { SHRUNK_MAX } else { 0 };
-        Self { folder: folder.to_path_buf(), profile, small, seen: BTreeSet::new() }
+impl FailureSaver {
+    /// Saves the failures of `profile` in `folder`, and shrinks them if `should_shrink` is set.
+    pub fn new(folder: &Path, profile: Profile, should_shrink: bool) -> Self {
+        let shrinks_left = if should_shrink { SHRUNK_MAX } else { 0 };
+        Self { folder: folder.to_path_buf(), profile, shrinks_left, seen: BTreeSet::new() }
     }
 
-    pub fn save(&mut self, failure: &Failure) -> Result<Violated, String> {
-        let Failure { seed, scenario, violation } = failure;
+    pub fn save(&mut self, failure: &FailedRun) -> Result<ViolationRecord, String> {
+        let FailedRun { seed, scenario, violation } = failure;
         let found_by = format!("{} seed {seed}", self.profile.name());
         let name = format!("{}-{seed}-{}", self.profile.name(), violation.oracle);
         let file = self.folder.join(format!("{name}.ios"));
         write(&file, &scenario.with_story(&format!("Found by {found_by}: {violation}")))?;
         let mut small = None;
-        if self.small > 0 && self.seen.insert((violation.oracle, violation.property())) {
-            self.small -= 1;
-            small = save_small(&self.folder.join(format!("{name}.small.ios")), failure)?;
+        if self.shrinks_left > 0 && self.seen.insert((violation.oracle, violation.property())) {
+            self.shrinks_left -= 1;
+            small = save_shrunk(&self.folder.join(format!("{name}.small.ios")), failure)?;
         }
         let (scenario, small) = (file.display().to_string(), small.map(|small| small.display().to_string()));
-        Ok(Violated { seed: *seed, oracle: violation.oracle.to_string(), scenario, small })
+        Ok(ViolationRecord { seed: *seed, oracle: violation.oracle.to_string(), scenario, small })
     }
 }
 
-fn save_small(file: &Path, failure: &Failure) -> Result<Option<PathBuf>, String> {
+fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, String> {
     // A failure that only shows in a comparison of two runs cannot be shrunk.
     let Some(shrunk) = shrink(&failure.scenario, BUDGET, &mut World::default()) else { return Ok(None) };
     write(file, &shrunk.scenario.with_story(&shrunk.story(&format!("seed {}", failure.seed))))?;

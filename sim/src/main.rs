@@ -27,7 +27,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
     Counter, Oracle, Scenario,
     internals::{
-        CounterKind, Profile, against_expectation, coverage, generate, idle_part, narrate, run_caught,
+        CounterKind, Profile, against_expectation, coverage, first_ineffective_line, generate, narrate, run_caught,
         scenario::parse,
         world::{self, World},
     },
@@ -123,12 +123,12 @@ enum Command {
     List,
 }
 
-const EXPECTED: u8 = 0;
-const VIOLATED: u8 = 1;
+const EXIT_OK: u8 = 0;
+const EXIT_VIOLATION: u8 = 1;
 /// Wrong usage or unreadable input.
-const UNUSABLE: u8 = 2;
+const EXIT_USAGE: u8 = 2;
 /// A time limit or a search budget was used up.
-const CUT_SHORT: u8 = 3;
+const EXIT_INCOMPLETE: u8 = 3;
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -138,9 +138,9 @@ fn main() -> ExitCode {
         Some(Command::Covers { files }) => covers(&files),
         Some(Command::Show { seed, named_seed, profile }) => {
             print(&generate(profile, seed.or(named_seed).expect("one is required")).to_string());
-            Ok(EXPECTED)
+            Ok(EXIT_OK)
         }
-        Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXPECTED),
+        Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXIT_OK),
         Some(Command::Explain { file, seed, events }) => explain(file.as_deref(), &seed, events),
         Some(Command::Study(args)) => study(&args),
         Some(Command::Endurance(args)) => endurance(&args),
@@ -148,21 +148,21 @@ fn main() -> ExitCode {
         Some(Command::Check(args)) => check(&args),
         Some(Command::Diagram(args)) => diagram_command::draw(&args).map(|text| {
             print(&text);
-            EXPECTED
+            EXIT_OK
         }),
         Some(Command::Planted(args)) => {
             let caught = planted_command::planted(&args, &print);
-            caught.map(|caught| if caught { EXPECTED } else { VIOLATED })
+            caught.map(|caught| if caught { EXIT_OK } else { EXIT_VIOLATION })
         }
         Some(Command::List) => {
             print(&list());
-            Ok(EXPECTED)
+            Ok(EXIT_OK)
         }
         None => run_command::run(&cli.run),
     };
-    ExitCode::from(result.unwrap_or_else(|problem| {
-        eprintln!("sim: {problem}");
-        UNUSABLE
+    ExitCode::from(result.unwrap_or_else(|error| {
+        eprintln!("sim: {error}");
+        EXIT_USAGE
     }))
 }
 
@@ -194,19 +194,19 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
         [] => vec![seed.load(None)?],
         files => files.iter().map(|file| seed.load(Some(file))).collect::<Result<_, _>>()?,
     };
-    let mut code = EXPECTED;
+    let mut code = EXIT_OK;
     for (name, scenario) in scenarios {
         let outcome = run_caught(&mut world::run, &scenario);
-        let idle = || idle_part(&scenario, &outcome).filter(|_| seed.seed.is_none());
-        let problem = against_expectation(&scenario, &outcome).or_else(idle);
-        let verdict = problem.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
+        let idle = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
+        let mismatch = against_expectation(&scenario, &outcome).or_else(idle);
+        let verdict = mismatch.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
-        if let (Some(violation), None) = (&outcome.violation, &problem) {
+        if let (Some(violation), None) = (&outcome.violation, &mismatch) {
             print(&format!("  {violation}\n"));
         }
-        if problem.is_some() {
+        if mismatch.is_some() {
             print(&report::run(&name, &scenario, &outcome));
-            code = VIOLATED;
+            code = EXIT_VIOLATION;
         }
     }
     Ok(code)
@@ -215,21 +215,21 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
 fn study(args: &StudyArgs) -> Result<u8, String> {
     let (text, as_expected) = study_command::study(args, &progress_bar)?;
     print(&text);
-    Ok(if as_expected { EXPECTED } else { VIOLATED })
+    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn endurance(args: &EnduranceArgs) -> Result<u8, String> {
     let (text, as_expected) = endurance_command::endurance(args);
     print(&text);
-    Ok(if as_expected { EXPECTED } else { VIOLATED })
+    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn check(args: &CheckArgs) -> Result<u8, String> {
     let checked = check_command::check(args, &print)?;
     Ok(match (checked.illegal, checked.undecided) {
-        (1.., _) => VIOLATED,
-        (0, 1..) => CUT_SHORT,
-        (0, 0) => EXPECTED,
+        (1.., _) => EXIT_VIOLATION,
+        (0, 1..) => EXIT_INCOMPLETE,
+        (0, 0) => EXIT_OK,
     })
 }
 
@@ -253,7 +253,7 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         story.outcome
     };
     let as_expected = against_expectation(&scenario, &outcome).is_none();
-    Ok(if as_expected { EXPECTED } else { VIOLATED })
+    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
@@ -267,18 +267,18 @@ fn reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
 fn merge(files: &[PathBuf]) -> Result<u8, String> {
     let whole = Summary::merge(reports(files)?)?;
     print(&json(&whole));
-    Ok(if whole.violations.is_empty() { EXPECTED } else { VIOLATED })
+    Ok(if whole.violations.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
-    let missed = report::never_met(&reports(files)?);
+    let missed = report::uncovered(&reports(files)?);
     for (name, about) in &missed {
         print(&format!("never met: {name:<24}{}\n", about.trim()));
     }
     if missed.is_empty() {
         print("every situation and every counter was met\n");
     }
-    Ok(if missed.is_empty() { EXPECTED } else { VIOLATED })
+    Ok(if missed.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn list() -> String {

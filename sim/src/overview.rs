@@ -3,9 +3,9 @@
 use iosdb_sim::{Counter, Oracle, Outcome, Scenario, internals::CounterKind};
 
 /// Counters that are added up, with the words for one and for several.
-type Item = (&'static [Counter], &'static str, &'static str);
+type CounterGroup = (&'static [Counter], &'static str, &'static str);
 
-const MEMBERS: &[Item] = &[
+const MEMBERS: &[CounterGroup] = &[
     (&[Counter::CrashesProcess], "crash", "crashes"),
     (&[Counter::CrashesPower], "power loss", "power losses"),
     (&[Counter::Stops], "orderly stop", "orderly stops"),
@@ -13,7 +13,7 @@ const MEMBERS: &[Item] = &[
     (&[Counter::ClocksSkewed, Counter::ClocksLeapt, Counter::ClocksHeldBack], "clock error", "clock errors"),
     (&[Counter::Loads], "overload", "overloads"),
 ];
-const NETWORK: &[Item] = &[
+const NETWORK: &[CounterGroup] = &[
     (&[Counter::Partitions, Counter::PartitionsOneWay, Counter::PartitionsPartial], "partition", "partitions"),
     (
         &[Counter::MessagesDropped, Counter::MessagesCutOff, Counter::MessagesOverflowed],
@@ -24,7 +24,7 @@ const NETWORK: &[Item] = &[
     (&[Counter::FramesDamaged], "damaged message", "damaged messages"),
     (&[Counter::LinksClogged], "clogged link", "clogged links"),
 ];
-const DISKS: &[Item] = &[
+const DISKS: &[CounterGroup] = &[
     (&[Counter::DiskSlow], "slow operation", "slow operations"),
     (&[Counter::DiskErrors, Counter::FilesWithoutRoom], "failed operation", "failed operations"),
     (&[Counter::WritesLost, Counter::WritesTorn], "lost or torn write", "lost or torn writes"),
@@ -35,21 +35,21 @@ const DISKS: &[Item] = &[
     ),
     (&[Counter::DisksWiped, Counter::DisksReplaced], "lost disk", "lost disks"),
 ];
-const CLUSTER: &[Item] = &[
+const CLUSTER: &[CounterGroup] = &[
     (&[Counter::ViewChanges], "leader elected", "leaders elected"),
     (&[Counter::Chosen], "batch chosen", "batches chosen"),
     (&[Counter::SnapshotsTaken], "snapshot taken", "snapshots taken"),
     (&[Counter::RottenRepaired], "record repaired", "records repaired"),
     (&[Counter::ChangesCommitted], "reconfiguration", "reconfigurations"),
 ];
-const CLIENTS: &[Item] = &[
+const CLIENTS: &[CounterGroup] = &[
     (&[Counter::Answered], "answered", "answered"),
     (&[Counter::NotDone], "not done", "not done"),
     (&[Counter::OutcomeUnknown], "with an unknown outcome", "with an unknown outcome"),
     (&[Counter::Retries], "retry", "retries"),
 ];
 
-/// The properties that a reader asks for first. Each is named only if the run has checked it.
+/// The most important properties. Each is listed only if the run has checked it.
 const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Agreement, "members agree"),
     (Oracle::Durability, "acknowledged writes are durable"),
@@ -57,9 +57,9 @@ const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Liveness, "service resumes"),
 ];
 
-/// `arguments` select this run for other commands, such as `--seed 42`. `own` does that for this command.
-pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own: &str) -> String {
-    let list = |items: &[Item], none: &str| {
+/// `arguments` select this run for other commands, such as `--seed 42`. `own_arguments` select it for this command.
+pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own_arguments: &str) -> String {
+    let list = |items: &[CounterGroup], none: &str| {
         let phrases = items.iter().filter_map(|(counters, one, many)| {
             let count = counters.iter().map(|counter| outcome.counters.get(*counter)).sum();
             (count > 0).then(|| counted(count, one, many))
@@ -96,7 +96,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
     let last = match outcome.violation {
         Some(_) => (format!("sim shrink {arguments}"), "removes all that the failure does not need"),
-        None => (format!("sim {own} -v"), "lists every fault and counter"),
+        None => (format!("sim {own_arguments} -v"), "lists every fault and counter"),
     };
     let next = [
         (format!("sim explain {arguments}"), "tells the run step by step"),

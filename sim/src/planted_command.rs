@@ -61,10 +61,10 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     if args.table.is_none() {
         print(&planted::page(&trials, "", |_| true));
     }
-    Ok(trials.iter().all(|trial| trial.problem().is_none()))
+    Ok(trials.iter().all(|trial| trial.error().is_none()))
 }
 
-/// Hunts all specs by exploration. Returns whether every bug was found, and nothing harmless was reported.
+/// Runs the exploration for each spec. Returns whether every bug was found and no harmless change was reported.
 fn explore(bench: &Bench, root: &Path, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
     let mut all = true;
     for spec in specs {
@@ -80,25 +80,25 @@ fn explore(bench: &Bench, root: &Path, specs: &[Spec], print: &dyn Fn(&str)) -> 
 /// Runs all specs. An error in one does not stop the others. The table is updated after each bug, because all of them
 /// together take long.
 fn run(args: &PlantedArgs, bench: &Bench, root: &Path, specs: &[Spec]) -> Result<Vec<Trial>, String> {
-    let (mut trials, mut problems) = (Vec::new(), Vec::new());
+    let (mut trials, mut errors) = (Vec::new(), Vec::new());
     for spec in specs {
         match bench.run(root, spec) {
             Ok(trial) => {
                 eprintln!("{}", planted::verdict(&trial));
-                renew(args, &trial)?;
+                update_row(args, &trial)?;
                 trials.push(trial);
             }
-            Err(problem) => {
-                eprintln!("{}: {problem}", spec.name);
-                problems.push(format!("{}: {}", spec.name, problem.lines().next().unwrap_or_default()));
+            Err(error) => {
+                eprintln!("{}: {error}", spec.name);
+                errors.push(format!("{}: {}", spec.name, error.lines().next().unwrap_or_default()));
             }
         }
     }
-    if problems.is_empty() { Ok(trials) } else { Err(problems.join("\n     ")) }
+    if errors.is_empty() { Ok(trials) } else { Err(errors.join("\n     ")) }
 }
 
 /// Updates the row of one bug in the table file.
-fn renew(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
+fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
     let Some(file) = &args.table else { return Ok(()) };
     let exists = |name: &str| args.dir.join(format!("{name}.toml")).is_file();
     let before = std::fs::read_to_string(file).unwrap_or_default();

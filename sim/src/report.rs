@@ -23,9 +23,9 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }
-    for (position, over) in scenario.overrides.iter().enumerate() {
+    for (position, entry) in scenario.overrides.iter().enumerate() {
         let mark = if outcome.used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
-        writeln!(text, "  {mark} {over}").expect("writing to a string cannot fail");
+        writeln!(text, "  {mark} {entry}").expect("writing to a string cannot fail");
     }
     counts(&mut text, outcome, false).expect("writing to a string cannot fail");
     let verdict = match &outcome.violation {
@@ -97,7 +97,7 @@ fn columns<'a>(text: &mut String, title: &str, pairs: impl Iterator<Item = (&'a 
 /// A failed run of a campaign.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Violated {
+pub struct ViolationRecord {
     pub seed: u64,
     pub oracle: String,
     /// The file that reproduces it.
@@ -107,7 +107,7 @@ pub struct Violated {
     pub small: Option<String>,
 }
 
-impl fmt::Display for Violated {
+impl fmt::Display for ViolationRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let small = self.small.as_ref().map_or_else(String::new, |small| format!(", and made small as {small}"));
         write!(f, "{}{small}", self.scenario)
@@ -125,7 +125,7 @@ pub struct Summary {
     /// The number of client operations started.
     pub operations: u64,
     /// Failed runs, sorted by seed.
-    pub violations: Vec<Violated>,
+    pub violations: Vec<ViolationRecord>,
     /// Every [`Counter`] by name, and `check_ORACLE` for the number of checks by each oracle.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
@@ -148,7 +148,13 @@ pub struct Summary {
 
 impl Summary {
     /// The report of a campaign, with the files to which its failures were saved.
-    pub fn new(campaign: &Campaign, seeds: &Range<u64>, shard: Shard, wall_s: f64, violations: Vec<Violated>) -> Self {
+    pub fn new(
+        campaign: &Campaign,
+        seeds: &Range<u64>,
+        shard: Shard,
+        wall_s: f64,
+        violations: Vec<ViolationRecord>,
+    ) -> Self {
         let counters = campaign.counters.iter().map(|(counter, count)| (counter.name().to_string(), count));
         let sent = campaign.sent.iter().map(|(kind, count)| (sent_name(kind), count));
         let checks = campaign.checks.iter().map(|(oracle, count)| (check_name(oracle), count));
@@ -248,7 +254,7 @@ impl Summary {
         table("sent", &mut Sent::default().iter().map(|(kind, _)| (kind, sent_name(kind))));
         table("checks", &mut Oracle::ALL.iter().map(|oracle| (oracle.name(), check_name(*oracle))));
         for violation in &self.violations {
-            let Violated { seed, oracle, .. } = violation;
+            let ViolationRecord { seed, oracle, .. } = violation;
             writeln!(text, "seed {seed}: VIOLATION of {oracle}, saved as {violation}")
                 .expect("writing to a string cannot fail");
         }
@@ -291,8 +297,8 @@ fn shards(text: &str) -> Result<(Vec<u64>, u64), String> {
     parsed.ok_or_else(|| format!("\"{text}\" is not a shard such as 0/2"))
 }
 
-/// Situations and events that a campaign must meet and that occur in none of these reports, with their descriptions.
-pub fn never_met(reports: &[Summary]) -> Vec<(String, &'static str)> {
+/// The coverage goals and counters that none of these reports has reached, with their descriptions.
+pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
     let met = |name: &str| {
         let of = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
         reports.iter().any(|report| of(report).is_some_and(|count| count > 0))
@@ -308,15 +314,17 @@ mod tests {
     use iosdb_core::Time;
     use iosdb_sim::{
         Violation,
-        internals::{Runner, against_expectation, idle_part, scenario::Expect, sweep::Sweep, world::Moment},
+        internals::{
+            Runner, against_expectation, first_ineffective_line, scenario::Expect, sweep::Sweep, world::Moment,
+        },
     };
 
-    /// Replaces the world.
-    struct Pretend;
+    /// A fake world for tests.
+    struct FakeRunner;
 
-    impl Runner for Pretend {
+    impl Runner for FakeRunner {
         fn run(&mut self, scenario: &Scenario) -> Outcome {
-            pretend(scenario)
+            fake_outcome(scenario)
         }
 
         fn moments(&mut self, _: &Scenario) -> Vec<Moment> {
@@ -328,7 +336,7 @@ mod tests {
         }
     }
 
-    fn pretend(scenario: &Scenario) -> Outcome {
+    fn fake_outcome(scenario: &Scenario) -> Outcome {
         let mut outcome = Outcome { events: 10, operations: 2, digest: scenario.seed, ..Outcome::default() };
         outcome.counters.count(Counter::Pauses);
         outcome.checks.count(Oracle::Commit);
@@ -337,14 +345,14 @@ mod tests {
 
     fn summary(shard: Shard) -> Summary {
         let sweep = Sweep { profile: iosdb_sim::internals::Profile::Calm, seeds: 0..9, shard, jobs: 1 };
-        let campaign = sweep.run(&|| Pretend, &|| false, &|_| {});
+        let campaign = sweep.run(&|| FakeRunner, &|| false, &|_| {});
         let scenario = format!("seed-{}.ios", shard.index);
-        let violated = Violated { seed: shard.index, oracle: "window".into(), scenario, small: None };
+        let violated = ViolationRecord { seed: shard.index, oracle: "window".into(), scenario, small: None };
         Summary::new(&campaign, &sweep.seeds, shard, 2.0, vec![violated])
     }
 
     #[test]
-    fn shards_join_to_the_whole_in_any_order_and_nothing_else_does() {
+    fn shards_merge_in_any_order_and_mismatches_are_rejected() {
         let parts: Vec<Summary> = [2, 0, 1].into_iter().map(|index| summary(Shard { index, of: 3 })).collect();
         let joined = Summary::merge(parts.clone()).unwrap();
         let whole = summary(Shard::WHOLE);
@@ -363,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn json_reads_back_and_has_the_stable_keys() {
+    fn json_round_trips_with_stable_keys() {
         let summary = summary(Shard::WHOLE);
         let json = serde_json::to_string(&summary).unwrap();
         assert_eq!(serde_json::from_str::<Summary>(&json).unwrap(), summary);
@@ -384,23 +392,26 @@ mod tests {
     }
 
     #[test]
-    fn expectations_and_idle_lines_are_judged() {
+    fn expectations_and_ineffective_lines_are_checked() {
         let text = "ios-scenario 1\nat 1ms heal\nwhen any leads nth=9 heal\nset drop any>any Accept\n";
         let scenario: Scenario = text.parse().unwrap();
-        let mut outcome = pretend(&scenario);
+        let mut outcome = fake_outcome(&scenario);
         (outcome.fired, outcome.used) = (vec![true, true], vec![true]);
-        assert_eq!((against_expectation(&scenario, &outcome), idle_part(&scenario, &outcome)), (None, None));
+        assert_eq!(
+            (against_expectation(&scenario, &outcome), first_ineffective_line(&scenario, &outcome)),
+            (None, None)
+        );
         outcome.used[0] = false;
-        assert!(idle_part(&scenario, &outcome).unwrap().contains("set drop any>any Accept"));
+        assert!(first_ineffective_line(&scenario, &outcome).unwrap().contains("set drop any>any Accept"));
         outcome.fired[1] = false;
-        assert!(idle_part(&scenario, &outcome).unwrap().contains("when any leads nth=9"));
+        assert!(first_ineffective_line(&scenario, &outcome).unwrap().contains("when any leads nth=9"));
 
         let failing = Scenario { expect: Expect::Violation(Oracle::Window), ..scenario };
         assert!(against_expectation(&failing, &outcome).unwrap().contains("nothing was violated"));
         for (oracle, holds) in [(Oracle::Window, true), (Oracle::Commit, false)] {
             outcome.violation = Some(Violation { oracle, time: Time(1_002_003), text: "seen".into() });
             assert_eq!(against_expectation(&failing, &outcome).is_none(), holds);
-            assert_eq!(idle_part(&failing, &outcome), None);
+            assert_eq!(first_ineffective_line(&failing, &outcome), None);
         }
         let report = run("name", &failing, &outcome);
         assert!(

@@ -1,8 +1,8 @@
 //! `sim --seed N` and `sim --seeds A..B`: a single cluster with a report, or a sweep.
 
 use crate::{
-    CUT_SHORT, Cli, EXPECTED, VIOLATED,
-    failing::Saver,
+    Cli, EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION,
+    failing::FailureSaver,
     json,
     overview::overview,
     print, profile, progress_bar, read,
@@ -91,15 +91,15 @@ pub fn run(args: &RunArgs) -> Result<u8, String> {
         },
         (Some(seed), None) => run_one(args, seed),
         (None, None) => {
-            let problem = "say what to run: --seed N, --seeds A..B, or a command";
-            Cli::command().error(ErrorKind::MissingRequiredArgument, problem).exit()
+            let error = "say what to run: --seed N, --seeds A..B, or a command";
+            Cli::command().error(ErrorKind::MissingRequiredArgument, error).exit()
         }
     }
 }
 
 impl RunArgs {
-    fn saver(&self) -> Saver {
-        Saver::new(&self.out, self.profile, !self.no_shrink)
+    fn saver(&self) -> FailureSaver {
+        FailureSaver::new(&self.out, self.profile, !self.no_shrink)
     }
 }
 
@@ -113,7 +113,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         None => generated(args.profile, seed),
     };
     let outcome = run_caught(&mut world::run, &scenario);
-    let (arguments, own) = match (&args.scenario, args.profile) {
+    let (arguments, own_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
         (None, Profile::Swarm) => (format!("--seed {seed}"), format!("--seed {seed}")),
         (None, profile) => {
@@ -123,19 +123,19 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
     };
     print(&match args.verbose {
         true => report::run(&name, &scenario, &outcome),
-        false => overview(&name, &scenario, &outcome, &arguments, &own),
+        false => overview(&name, &scenario, &outcome, &arguments, &own_arguments),
     });
     if args.scenario.is_some() {
-        let problem = against_expectation(&scenario, &outcome);
-        if let Some(problem) = &problem {
-            print(&format!("{problem}\n"));
+        let error = against_expectation(&scenario, &outcome);
+        if let Some(error) = &error {
+            print(&format!("{error}\n"));
         }
-        return Ok(if problem.is_none() { EXPECTED } else { VIOLATED });
+        return Ok(if error.is_none() { EXIT_OK } else { EXIT_VIOLATION });
     }
-    let Some(violation) = outcome.violation else { return Ok(EXPECTED) };
+    let Some(violation) = outcome.violation else { return Ok(EXIT_OK) };
     let failure = sweep::failure(seed, scenario, violation);
     print(&format!("saved as {}\n", args.saver().save(&failure)?));
-    Ok(VIOLATED)
+    Ok(EXIT_VIOLATION)
 }
 
 fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
@@ -143,26 +143,26 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     let jobs = args.jobs.map(usize::from);
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
     let sweep = Sweep { profile: args.profile, seeds, shard, jobs };
-    let clock = Clock::start(args, shard.count(&sweep.seeds));
+    let progress = SweepProgress::start(args, shard.count(&sweep.seeds));
     let (mut summary, complete) = match &args.resume {
-        Some(file) => resumed(&sweep, &clock, &mut args.saver(), file)?,
-        None => swept(&sweep, &clock, &mut args.saver())?,
+        Some(file) => run_resumable(&sweep, &progress, &mut args.saver(), file)?,
+        None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
-    clock.bar.finish_and_clear();
+    progress.bar.finish_and_clear();
     // Only measured after the last chunk: the remaining time belongs to the seeds.
     if complete {
         summary.checking_share = sweep.split(nanos).per_mille().map(|share| share as f64 / 1000.0);
     }
     print(&if args.json { json(&summary) } else { summary.text() });
     Ok(match (summary.violations.is_empty(), complete) {
-        (false, _) => VIOLATED,
-        (true, false) => CUT_SHORT,
-        (true, true) => EXPECTED,
+        (false, _) => EXIT_VIOLATION,
+        (true, false) => EXIT_INCOMPLETE,
+        (true, true) => EXIT_OK,
     })
 }
 
 /// Real time: the duration of a sweep and its limits.
-struct Clock {
+struct SweepProgress {
     began: Instant,
     limit: Option<Duration>,
     /// Whether to stop at the first failure.
@@ -180,29 +180,29 @@ fn nanos() -> u64 {
     BEGAN.elapsed().as_nanos() as u64
 }
 
-impl Clock {
+impl SweepProgress {
     fn start(args: &RunArgs, clusters: u64) -> Self {
         let (bar, failed) = (progress_bar(clusters), AtomicBool::new(false));
         Self { began: Instant::now(), limit: args.limit, first: args.first, failed, bar }
     }
 
-    fn is_over(&self) -> bool {
+    fn should_stop(&self) -> bool {
         self.first && self.failed.load(Ordering::Relaxed)
             || self.limit.is_some_and(|limit| self.began.elapsed() >= limit)
     }
 }
 
 /// Runs a sweep with a progress bar, within its time limit, and saves the failures. Returns false if seeds are left.
-fn swept(sweep: &Sweep, clock: &Clock, saver: &mut Saver) -> Result<(Summary, bool), String> {
-    let began = clock.began.elapsed();
-    let campaign = sweep.run(&World::default, &|| clock.is_over(), &|failed| {
-        clock.bar.inc(1);
+fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) -> Result<(Summary, bool), String> {
+    let began = progress.began.elapsed();
+    let campaign = sweep.run(&World::default, &|| progress.should_stop(), &|failed| {
+        progress.bar.inc(1);
         if failed {
-            clock.failed.store(true, Ordering::Relaxed);
-            clock.bar.println("a seed failed; it is saved when the sweep ends");
+            progress.failed.store(true, Ordering::Relaxed);
+            progress.bar.println("a seed failed; it is saved when the sweep ends");
         }
     });
-    let seconds = (clock.began.elapsed() - began).as_secs_f64();
+    let seconds = (progress.began.elapsed() - began).as_secs_f64();
     for failure in campaign.failures.iter().take(LISTED_MAX) {
         eprintln!("seed {}: {}", failure.seed, failure.violation);
     }
@@ -212,15 +212,20 @@ fn swept(sweep: &Sweep, clock: &Clock, saver: &mut Saver) -> Result<(Summary, bo
 
 /// Runs a sweep chunk by chunk. Each finished chunk is a line in the file, so an interrupted machine loses at most one
 /// chunk. An incomplete last line is ignored.
-fn resumed(sweep: &Sweep, clock: &Clock, saver: &mut Saver, file: &Path) -> Result<(Summary, bool), String> {
-    let broken = |error: std::io::Error| format!("cannot read or write {}: {error}", file.display());
+fn run_resumable(
+    sweep: &Sweep,
+    progress: &SweepProgress,
+    saver: &mut FailureSaver,
+    file: &Path,
+) -> Result<(Summary, bool), String> {
+    let io_error = |error: std::io::Error| format!("cannot read or write {}: {error}", file.display());
     let before = match fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(broken(error)),
+        Err(error) => return Err(io_error(error)),
     };
     let whole_lines = &before[..before.rfind('\n').map_or(0, |end| end + 1)];
-    let head = head_of(sweep);
+    let head = resume_header(sweep);
     let mut lines = whole_lines.lines().enumerate();
     if let Some((_, line)) = lines.next().filter(|(_, line)| *line != head) {
         return Err(format!("{}: it is of another sweep, or of other code: {line} is not {head}", file.display()));
@@ -231,32 +236,32 @@ fn resumed(sweep: &Sweep, clock: &Clock, saver: &mut Saver, file: &Path) -> Resu
             .map_err(|error| format!("{}: line {}: not a valid chunk report: {error}", file.display(), number + 1))?;
         done.push(chunk);
     }
-    let mut log = fs::OpenOptions::new().create(true).append(true).open(file).map_err(broken)?;
-    log.set_len(whole_lines.len() as u64).map_err(broken)?;
+    let mut log = fs::OpenOptions::new().create(true).append(true).open(file).map_err(io_error)?;
+    log.set_len(whole_lines.len() as u64).map_err(io_error)?;
     if whole_lines.is_empty() {
-        log.write_all(format!("{head}\n").as_bytes()).map_err(broken)?;
+        log.write_all(format!("{head}\n").as_bytes()).map_err(io_error)?;
     }
     let mut sum = Summary::new(&Campaign::default(), &sweep.seeds, sweep.shard, 0.0, Vec::new());
     for chunk in sweep.chunks(CHUNK) {
         let name = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
         if let Some(known) = done.iter().find(|known| known.seeds == name.seeds && known.shard == name.shard) {
-            clock.bar.inc(known.clusters);
+            progress.bar.inc(known.clusters);
             sum.append(known)?;
             continue;
         }
-        let (part, complete) = swept(&chunk, clock, saver)?;
+        let (part, complete) = run_sweep(&chunk, progress, saver)?;
         sum.append(&part)?;
         if !complete {
             return Ok((sum, false));
         }
-        log.write_all(json(&part).as_bytes()).and_then(|()| log.sync_data()).map_err(broken)?;
+        log.write_all(json(&part).as_bytes()).and_then(|()| log.sync_data()).map_err(io_error)?;
     }
     Ok((sum, true))
 }
 
 /// The first line of a `--resume` file. It identifies the sweep and, by the digest of its first seed, the version of
 /// the code.
-fn head_of(sweep: &Sweep) -> String {
+fn resume_header(sweep: &Sweep) -> String {
     let Sweep { profile, seeds, shard, .. } = sweep;
     let first = run_caught(&mut world::run, &generate(*profile, shard.seed(seeds, 0)));
     serde_json::json!({

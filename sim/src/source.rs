@@ -8,7 +8,7 @@ use iosdb_sim::{
 };
 use std::path::Path;
 
-/// The options with which a seed takes the place of a file.
+/// The options that select a seed instead of a file.
 #[derive(Args)]
 pub struct SeedArgs {
     /// Use the cluster of this seed instead of a file. With a file, use this seed instead of the file's own

@@ -42,7 +42,7 @@ fn unusable_input_is_refused_with_exit_2() {
 }
 
 #[test]
-fn a_bug_that_cannot_be_planted_is_named_with_its_file() {
+fn inapplicable_planted_bug_is_reported_with_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let check = |args: &[&str], code, expected: &str| check(folder, &[&["planted"], args].concat(), code, expected);
@@ -91,7 +91,7 @@ fn a_study_prints_and_writes_its_figures() {
 }
 
 #[test]
-fn a_long_run_is_judged_by_its_tenths() {
+fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
     // Enough commits that random variation in a tenth stays below the permitted growth. The 99th percentile depends on
     // only ten requests; with this seed they are alike.
@@ -141,7 +141,7 @@ fn one_run_prints_the_same_report_every_time() {
 }
 
 #[test]
-fn one_run_is_told_in_a_dozen_lines_whose_next_commands_work() {
+fn overview_is_short_and_its_suggested_commands_work() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     std::fs::write(folder.join("good.ios"), "ios-scenario 1\nat 500ms c0 put k v\n").unwrap();
@@ -161,7 +161,7 @@ fn one_run_is_told_in_a_dozen_lines_whose_next_commands_work() {
 }
 
 #[test]
-fn a_seed_takes_the_place_of_a_file() {
+fn commands_accept_a_seed_instead_of_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let scenario = check(folder, &["show", "--seed", "42"], 0, "ios-scenario 1");
@@ -200,7 +200,7 @@ fn shards_and_threads_give_one_digest() {
 }
 
 #[test]
-fn a_sweep_continues_where_its_file_ends() {
+fn sweep_resumes_from_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let sweep = |more: &[&str]| {
@@ -295,7 +295,7 @@ fn a_run_is_drawn_whether_or_not_it_fails() {
 }
 
 #[test]
-fn time_used_up_is_exit_3() {
+fn time_limit_exits_with_3() {
     let folder = tempfile::tempdir().unwrap();
     check(folder.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");
 }
@@ -310,7 +310,7 @@ fn lists_name_oracles_faults_and_counters() {
 }
 
 #[test]
-fn foreign_histories_are_checked_and_the_exit_code_tells() {
+fn check_of_foreign_histories_sets_the_exit_code() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let log = "INFO  jepsen.util - 0\t:invoke\t:write\t3\nINFO  jepsen.util - 0\t:ok\t:write\t3\n\
@@ -344,7 +344,7 @@ fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
 }
 
 #[test]
-fn the_runs_of_the_page_about_locks_are_real() {
+fn output_in_locks_doc_matches_real_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let page = std::fs::read_to_string(root.join("docs/locks.md")).unwrap();
     let mut runs = 0;

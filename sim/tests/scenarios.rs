@@ -1,12 +1,13 @@
-//! Replays every committed scenario: it must contain a story, end as it expects, and leave no line of its plan idle.
+//! Replays every committed scenario: it must contain a story, end as it expects, and every line of its plan must have
+//! an effect.
 //!
 //! A story depends on protocol events, which survive most code changes, but the first leader depends on the seed. If a
-//! line has become idle because another node leads now, look for a seed for which the story is true again. If there is
-//! none, find out why.
+//! line has lost its effect because another node leads now, look for a seed for which the story is true again. If there
+//! is none, find out why.
 
 use iosdb_sim::{
     Scenario, Trail,
-    internals::{against_expectation, explore::Program, idle_part, scenario::Expect, world},
+    internals::{against_expectation, explore::Program, first_ineffective_line, scenario::Expect, world},
 };
 use std::{fs, path::PathBuf};
 
@@ -19,7 +20,7 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
     files.sort();
     assert!(files.len() >= 12, "there are {} scenarios", files.len());
 
-    let mut problems = Vec::new();
+    let mut mismatches = Vec::new();
     for file in files {
         let name = file.file_name().expect("it has one").to_string_lossy().into_owned();
         let text = fs::read_to_string(&file).expect("it can be read");
@@ -27,10 +28,12 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         assert_eq!(scenario.expect, Expect::Ok, "{name}: a committed scenario has no open bug");
         assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} tells no story");
         let outcome = world::run(&scenario);
-        let problem = against_expectation(&scenario, &outcome);
-        problems.extend(problem.or_else(|| idle_part(&scenario, &outcome)).map(|why| format!("{name}: {why}")));
+        let mismatch = against_expectation(&scenario, &outcome);
+        mismatches.extend(
+            mismatch.or_else(|| first_ineffective_line(&scenario, &outcome)).map(|why| format!("{name}: {why}")),
+        );
     }
-    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::{
     BoxError, etcd, ios,
-    load::{Ask, Figures, Load, Meter, fill, measure, visit},
+    load::{Load, Meter, Metrics, RequestKind, fill, measure, probe},
     servers::{Servers, free_address},
     systems::{System, ZOOKEEPER_JAR},
     wire::{self, Floor, Redis, ZooKeeper},
@@ -16,12 +16,12 @@ use tokio::{
 
 /// Loads that warm up a Java virtual machine before the measurement, so that frequent code is compiled.
 const JIT_WARM_UP: [(Load, Duration); 2] = [
-    (Load { ask: Ask::Put, clients: 256, connections: 4 }, Duration::from_secs(12)),
-    (Load { ask: Ask::Get, clients: 256, connections: 4 }, Duration::from_secs(8)),
+    (Load { kind: RequestKind::Put, clients: 256, connections: 4 }, Duration::from_secs(12)),
+    (Load { kind: RequestKind::Get, clients: 256, connections: 4 }, Duration::from_secs(8)),
 ];
 
 /// The paths that every system is started with.
-pub struct Setting {
+pub struct Paths {
     /// The program `ios`.
     pub ios: PathBuf,
     /// The parent of the data directories.
@@ -30,7 +30,7 @@ pub struct Setting {
 
 /// A running system.
 pub struct Cluster {
-    /// Its name in the table.
+    /// The system's name in the table.
     pub title: String,
     servers: Servers,
     clients: Clients,
@@ -38,15 +38,15 @@ pub struct Cluster {
 
 /// The load generator for a system.
 enum Clients {
-    /// That of `ios bench`.
-    Theirs(ios::Bench),
-    /// That of this program.
-    Ours(Door),
+    /// The load generator of `ios bench`.
+    IosBench(ios::Bench),
+    /// The load generator of this program.
+    Builtin(Target),
 }
 
 /// The address for clients: that of the leader, if there is one, so that requests need not be forwarded.
 #[derive(Clone, Copy)]
-enum Door {
+enum Target {
     Etcd(SocketAddr),
     ZooKeeper(SocketAddr),
     Redis(SocketAddr),
@@ -54,29 +54,29 @@ enum Door {
 }
 
 impl Cluster {
-    /// Starts it with an empty directory and writes all keys.
-    pub async fn start(system: System, setting: &Setting) -> Result<Self, BoxError> {
-        let mut servers = Servers::new(&setting.data)?;
-        let (title, door) = match system {
+    /// Starts a system with an empty directory and writes all keys.
+    pub async fn start(system: System, paths: &Paths) -> Result<Self, BoxError> {
+        let mut servers = Servers::new(&paths.data)?;
+        let (title, target) = match system {
             System::Ios(preset) => {
                 // `ios bench` writes the keys that it reads.
-                let clients = Clients::Theirs(ios::start(&mut servers, &setting.ios, preset).await?);
+                let clients = Clients::IosBench(ios::start(&mut servers, &paths.ios, preset).await?);
                 return Ok(Self { title: format!("Ios, {preset}"), servers, clients });
             }
             System::IosAsEtcd => {
-                let members = ios::start(&mut servers, &setting.ios, "simple").await?.etcd;
-                ("Ios, as etcd".to_owned(), Door::Etcd(leader(&mut servers, &members).await?))
+                let members = ios::start(&mut servers, &paths.ios, "simple").await?.etcd;
+                ("Ios, as etcd".to_owned(), Target::Etcd(leader(&mut servers, &members).await?))
             }
             System::Etcd => start_etcd(&mut servers).await?,
             System::ZooKeeper => start_zookeeper(&mut servers).await?,
             System::Redis => start_redis(&mut servers).await?,
             System::Floor => start_floor(&mut servers).await?,
         };
-        let play = |ask, clients, meter| door.play(ask, clients, meter);
+        let run_connection = |kind, clients, meter| target.run_connection(kind, clients, meter);
         // A member may run or even lead before it accepts clients.
-        servers.wait_for(async || visit(play).await.ok()).await?;
-        fill(play).await?;
-        let cluster = Self { title, servers, clients: Clients::Ours(door) };
+        servers.wait_for(async || probe(run_connection).await.ok()).await?;
+        fill(run_connection).await?;
+        let cluster = Self { title, servers, clients: Clients::Builtin(target) };
         if system == System::ZooKeeper {
             for (load, length) in JIT_WARM_UP {
                 cluster.measure(load, length).await?;
@@ -86,30 +86,31 @@ impl Cluster {
     }
 
     /// Runs a load for the given time.
-    pub async fn measure(&self, load: Load, length: Duration) -> Result<Figures, BoxError> {
+    pub async fn measure(&self, load: Load, length: Duration) -> Result<Metrics, BoxError> {
         match &self.clients {
-            Clients::Theirs(bench) => bench.run(load, length).await,
-            Clients::Ours(door) => {
-                let door = *door;
-                measure(load, length, &self.servers, |ask, clients, meter| door.play(ask, clients, meter)).await
+            Clients::IosBench(bench) => bench.run(load, length).await,
+            Clients::Builtin(target) => {
+                let target = *target;
+                measure(load, length, &self.servers, |kind, clients, meter| target.run_connection(kind, clients, meter))
+                    .await
             }
         }
     }
 }
 
-impl Door {
+impl Target {
     /// Runs all clients of one connection.
-    async fn play(self, ask: Ask, clients: u32, meter: Meter) -> Result<(), BoxError> {
+    async fn run_connection(self, kind: RequestKind, clients: u32, meter: Meter) -> Result<(), BoxError> {
         match self {
-            Door::Etcd(at) => etcd::play(at, ask, clients, meter).await,
-            Door::ZooKeeper(at) => wire::play(at, ZooKeeper(ask), clients, meter).await,
-            Door::Redis(at) => wire::play(at, Redis(ask), clients, meter).await,
-            Door::Floor(at) => wire::play(at, Floor, clients, meter).await,
+            Target::Etcd(at) => etcd::run_connection(at, kind, clients, meter).await,
+            Target::ZooKeeper(at) => wire::run_connection(at, ZooKeeper(kind), clients, meter).await,
+            Target::Redis(at) => wire::run_connection(at, Redis(kind), clients, meter).await,
+            Target::Floor(at) => wire::run_connection(at, Floor, clients, meter).await,
         }
     }
 }
 
-async fn start_etcd(servers: &mut Servers) -> Result<(String, Door), BoxError> {
+async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let members = [1, 2, 3].map(|number| (format!("n{number}"), free_address(), free_address()));
     let cluster = members.each_ref().map(|(name, _, peers)| format!("{name}=http://{peers}")).join(",");
     for (name, clients, peers) in &members {
@@ -124,7 +125,7 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Door), BoxError> {
     }
     let leader = leader(servers, &members.map(|(_, clients, _)| clients)).await?;
     let version = version("etcd", "Version: ").await?;
-    Ok((format!("etcd {version}"), Door::Etcd(leader)))
+    Ok((format!("etcd {version}"), Target::Etcd(leader)))
 }
 
 /// Waits until one of these members, which speak the protocol of etcd, leads the others.
@@ -140,7 +141,7 @@ async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketA
     leader.await
 }
 
-async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Door), BoxError> {
+async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let members = [1, 2, 3].map(|number| (number, free_address(), free_address().port(), free_address().port()));
     let cluster = members.map(|(number, _, peers, votes)| format!("server.{number}=127.0.0.1:{peers}:{votes}\n"));
     let logging = "log4j.rootLogger=WARN, CONSOLE\nlog4j.appender.CONSOLE=org.apache.log4j.ConsoleAppender\n\
@@ -175,7 +176,7 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Door), BoxErr
     });
     let (leader, reply) = leader.await?;
     let version = reply.split_once("version: ").and_then(|(_, rest)| rest.split(['-', ',']).next()).unwrap_or_default();
-    Ok((format!("ZooKeeper {version}"), Door::ZooKeeper(leader)))
+    Ok((format!("ZooKeeper {version}"), Target::ZooKeeper(leader)))
 }
 
 /// The answer to ZooKeeper's `srvr` command.
@@ -187,7 +188,7 @@ async fn zookeeper_status(member: SocketAddr) -> Result<String, BoxError> {
     Ok(reply)
 }
 
-async fn start_redis(servers: &mut Servers) -> Result<(String, Door), BoxError> {
+async fn start_redis(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let at = free_address();
     let port = at.port().to_string();
     let mut command = vec!["redis-server", "--port", &port, "--bind", "127.0.0.1"];
@@ -196,10 +197,10 @@ async fn start_redis(servers: &mut Servers) -> Result<(String, Door), BoxError> 
     command.extend(["--save", "", "--auto-aof-rewrite-percentage", "0"]);
     servers.start(&command)?;
     let version = version("redis-server", "v=").await?;
-    Ok((format!("Redis {version}, one node"), Door::Redis(at)))
+    Ok((format!("Redis {version}, one node"), Target::Redis(at)))
 }
 
-async fn start_floor(servers: &mut Servers) -> Result<(String, Door), BoxError> {
+async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let program = env::current_exe()?;
     let program = program.to_str().ok_or("the path of this program is not UTF-8")?;
     let [leader, first, second] = [free_address(), free_address(), free_address()];
@@ -212,7 +213,7 @@ async fn start_floor(servers: &mut Servers) -> Result<(String, Door), BoxError> 
     let followers = format!("{first},{second}");
     let at = leader.to_string();
     servers.start(&[program, "floor", "--listen", &at, "--log", "leader", "--followers", &followers])?;
-    Ok(("the floor".to_owned(), Door::Floor(leader)))
+    Ok(("the floor".to_owned(), Target::Floor(leader)))
 }
 
 /// The word after `mark` in the version output of a program.

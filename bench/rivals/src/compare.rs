@@ -3,9 +3,9 @@
 
 use crate::{
     BoxError,
-    cluster::{Cluster, Setting},
+    cluster::{Cluster, Paths},
     disk::Disk,
-    load::{Ask, Load},
+    load::{Load, RequestKind},
     report::{self, Run},
     systems::{self, System},
 };
@@ -55,14 +55,14 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
         systems.iter().filter_map(|(_, system)| system.missing()).for_each(|package| println!("{package}"));
         return Ok(());
     }
-    let setting = Setting { ios: options.ios.clone(), data: options.data.clone() };
+    let paths = Paths { ios: options.ios.clone(), data: options.data.clone() };
     let mut clusters = Vec::new();
     for (name, system) in systems {
         match system.missing() {
             Some(package) => eprintln!("skipped: {name} is not installed (on Debian: apt-get install {package})"),
             None => {
                 eprintln!("starting {name}");
-                let cluster = Cluster::start(system, &setting).await;
+                let cluster = Cluster::start(system, &paths).await;
                 clusters.push((system, cluster.map_err(|error| format!("{name}: {error}"))?));
             }
         }
@@ -86,7 +86,7 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
     let (mut runs, mut failed) = (Vec::new(), 0);
     for load in &options.clients {
         for round in 1..=options.rounds {
-            let mut turn: Vec<_> = clusters.iter().filter(|(system, _)| system.takes(*load)).collect();
+            let mut turn: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
             // The order changes, so that no system always follows the same one, whose last writes may still be in
             // progress.
             if round % 2 == 0 {
@@ -96,13 +96,14 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
                 Command::new("sync").arg("--file-system").arg(&options.data).status().await?;
                 let title = cluster.title.clone();
                 let length = Duration::from_secs(options.seconds);
-                let (figures, written) = tokio::join!(cluster.measure(*load, length), disk.written_a_second(length));
-                match figures {
-                    Ok(figures) => {
-                        eprintln!("{load}, round {round}: {title}: {:.0} a second", figures.per_second);
+                let (metrics, written) = tokio::join!(cluster.measure(*load, length), disk.written_per_second(length));
+                match metrics {
+                    Ok(metrics) => {
+                        eprintln!("{load}, round {round}: {title}: {:.0} a second", metrics.per_second);
                         // Bytes written during reads are not caused by them.
-                        let written = written.filter(|_| load.ask == Ask::Put).map(|bytes| bytes / figures.per_second);
-                        runs.push(Run { load: *load, round, system: title, figures, written });
+                        let written =
+                            written.filter(|_| load.kind == RequestKind::Put).map(|bytes| bytes / metrics.per_second);
+                        runs.push(Run { load: *load, round, system: title, metrics, written });
                     }
                     Err(error) => {
                         eprintln!("{load}, round {round}: {title}: failed: {error}");

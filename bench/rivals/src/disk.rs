@@ -1,4 +1,4 @@
-//! Measures how many bytes a disk is given to write.
+//! Measures the bytes written to a disk.
 //!
 //! These are the counters of the disk, not those that the kernel keeps for each process. For a file once written in
 //! large pieces, the latter count a whole piece for every few bytes changed and synced.
@@ -25,7 +25,7 @@ impl Disk {
 
     /// Starts a measurement. The result is the bytes written per second, or nothing for a file system without a disk of
     /// its own.
-    pub async fn written_a_second(&self, length: Duration) -> Option<f64> {
+    pub async fn written_per_second(&self, length: Duration) -> Option<f64> {
         sleep(WARM_UP).await;
         let before = self.sectors()?;
         sleep(length).await;

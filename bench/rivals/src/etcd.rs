@@ -2,7 +2,7 @@
 
 use crate::{
     BoxError,
-    load::{Ask, Meter, VALUE},
+    load::{Meter, RequestKind, VALUE},
 };
 use prost::Message;
 use std::net::SocketAddr;
@@ -63,11 +63,11 @@ pub async fn leads(member: SocketAddr) -> Result<bool, BoxError> {
 }
 
 /// Runs all clients of one connection. Answers come in any order, so each client is a task.
-pub async fn play(member: SocketAddr, ask: Ask, clients: u32, meter: Meter) -> Result<(), BoxError> {
+pub async fn run_connection(member: SocketAddr, kind: RequestKind, clients: u32, meter: Meter) -> Result<(), BoxError> {
     let channel = connect(member).await?;
     let mut all = JoinSet::new();
     for _ in 0..clients {
-        all.spawn(client(Grpc::new(channel.clone()), ask, meter.clone()));
+        all.spawn(client(Grpc::new(channel.clone()), kind, meter.clone()));
     }
     while let Some(ended) = all.join_next().await {
         ended??;
@@ -79,12 +79,12 @@ async fn connect(member: SocketAddr) -> Result<Channel, BoxError> {
     Ok(Endpoint::from_shared(format!("http://{member}"))?.tcp_nodelay(true).connect().await?)
 }
 
-async fn client(mut member: Grpc<Channel>, ask: Ask, meter: Meter) -> Result<(), BoxError> {
+async fn client(mut member: Grpc<Channel>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
     loop {
         let begun = Instant::now();
         let Some(key) = meter.next_key(begun) else { return Ok(()) };
         let key = format!("bench/{key:010}").into_bytes();
-        if ask == Ask::Get {
+        if kind == RequestKind::Get {
             let found: RangeResponse = call(&mut member, "/etcdserverpb.KV/Range", RangeRequest { key }).await?;
             if found.count != 1 {
                 return Err("etcd has lost a key".into());

@@ -27,9 +27,9 @@ pub const ANSWER: usize = 16;
 /// end, writing starts again from the beginning.
 const LOG: u64 = 64 << 20;
 /// Maximum number of requests read from one connection at once.
-const GULP: usize = 64;
+const READ_BATCH_MAX: usize = 64;
 /// The epoll token of the listener, in place of a client's number.
-const NEWCOMER: u64 = u64::MAX;
+const LISTENER_TOKEN: u64 = u64::MAX;
 
 /// Runs a follower, which copies the data of its leader. After the leader has gone, another may connect.
 pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
@@ -121,7 +121,7 @@ struct Clients {
     streams: Vec<Option<TcpStream>>,
     events: Vec<epoll::Event>,
     /// Clients in the order of their requests, each with its number of bytes.
-    asked: Vec<(usize, usize)>,
+    senders: Vec<(usize, usize)>,
     answers: Vec<u8>,
     buffer: Vec<u8>,
 }
@@ -130,25 +130,25 @@ impl Clients {
     fn listen(at: SocketAddr) -> Result<Self, BoxError> {
         let listener = TcpListener::bind(at)?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        epoll::add(&epoll, &listener, epoll::EventData::new_u64(NEWCOMER), epoll::EventFlags::IN)?;
+        epoll::add(&epoll, &listener, epoll::EventData::new_u64(LISTENER_TOKEN), epoll::EventFlags::IN)?;
         Ok(Self {
             epoll,
             listener,
             streams: Vec::new(),
             events: Vec::with_capacity(1024),
-            asked: Vec::new(),
+            senders: Vec::new(),
             answers: Vec::new(),
-            buffer: vec![0; GULP * REQUEST],
+            buffer: vec![0; READ_BATCH_MAX * REQUEST],
         })
     }
 
     /// Waits for requests and appends them to the batch.
     fn gather(&mut self, batch: &mut Vec<u8>) -> Result<(), BoxError> {
-        self.asked.clear();
+        self.senders.clear();
         epoll::wait(&self.epoll, spare_capacity(&mut self.events), None)?;
         for event in self.events.drain(..) {
             let number = event.data.u64();
-            if number == NEWCOMER {
+            if number == LISTENER_TOKEN {
                 let (stream, _) = self.listener.accept()?;
                 stream.set_nodelay(true)?;
                 let number = epoll::EventData::new_u64(self.streams.len() as u64);
@@ -158,11 +158,11 @@ impl Clients {
             }
             let slot = &mut self.streams[number as usize];
             let stream = slot.as_mut().expect("a closed connection has no events");
-            match gulp(stream, &mut self.buffer) {
+            match read_requests(stream, &mut self.buffer) {
                 Ok([]) | Err(_) => *slot = None,
                 Ok(requests) => {
                     batch.extend_from_slice(requests);
-                    self.asked.push((number as usize, requests.len()));
+                    self.senders.push((number as usize, requests.len()));
                 }
             }
         }
@@ -171,7 +171,7 @@ impl Clients {
 
     /// Answers all requests of the batch, with one write for each connection.
     fn answer(&mut self, mut batch: &[u8]) -> Result<(), BoxError> {
-        for (client, length) in &self.asked {
+        for (client, length) in &self.senders {
             let (requests, rest) = batch.split_at(*length);
             batch = rest;
             self.answers.clear();
@@ -185,7 +185,7 @@ impl Clients {
 }
 
 /// Reads whole requests. Returns nothing if the client has closed the connection.
-fn gulp<'a>(stream: &mut TcpStream, buffer: &'a mut [u8]) -> std::io::Result<&'a [u8]> {
+fn read_requests<'a>(stream: &mut TcpStream, buffer: &'a mut [u8]) -> std::io::Result<&'a [u8]> {
     let read = stream.read(buffer)?;
     let whole = read.next_multiple_of(REQUEST);
     stream.read_exact(&mut buffer[read..whole])?;

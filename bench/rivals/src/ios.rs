@@ -2,7 +2,7 @@
 
 use crate::{
     BoxError,
-    load::{Ask, Figures, Load, WARM_UP},
+    load::{Load, Metrics, RequestKind, WARM_UP},
     servers::{Servers, free_address},
 };
 use serde_json::Value;
@@ -33,8 +33,8 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
     fs::write(servers.path("ios.toml"), configuration)?;
     for (id, ..) in members {
         let (id, data) = (id.to_string(), format!("n{id}"));
-        let place = ["--id", &id, "--data", &data, "--config", "ios.toml"];
-        servers.start(&[&[&program, "serve", "--init", "--log", "warn"], &place[..]].concat())?;
+        let identity = ["--id", &id, "--data", &data, "--config", "ios.toml"];
+        servers.start(&[&[&program, "serve", "--init", "--log", "warn"], &identity[..]].concat())?;
     }
     let endpoints = members.map(|(_, clients, _)| clients.to_string()).join(",");
     let bench = Bench { program, endpoints, etcd: members.map(|(.., etcd)| etcd) };
@@ -45,8 +45,8 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
 
 impl Bench {
     /// Measures one load.
-    pub async fn run(&self, load: Load, length: Duration) -> Result<Figures, BoxError> {
-        let reads = if load.ask == Ask::Get { "100" } else { "0" };
+    pub async fn run(&self, load: Load, length: Duration) -> Result<Metrics, BoxError> {
+        let reads = if load.kind == RequestKind::Get { "100" } else { "0" };
         let [clients, connections] = [load.clients, load.connections].map(|number| number.to_string());
         let (seconds, warm_up) = (length.as_secs().to_string(), format!("{}s", WARM_UP.as_secs()));
         let mut command = vec!["bench", "run", "--endpoints", &self.endpoints, "-o", "json", "--reads", reads];
@@ -57,9 +57,9 @@ impl Bench {
         if failed > 0 {
             return Err(format!("{failed} requests failed: {} {}", run["not_done_last"], run["unknown_last"]).into());
         }
-        let latencies = &run["latency"][usize::from(load.ask == Ask::Get)];
+        let latencies = &run["latency"][usize::from(load.kind == RequestKind::Get)];
         let number = |value: &Value| value.as_f64().ok_or("the report of `ios bench` lacks a figure");
-        Ok(Figures {
+        Ok(Metrics {
             per_second: number(&run["per_second"])?,
             p50_us: number(&latencies["p50_ns"])? / 1000.0,
             p99_us: number(&latencies["p99_ns"])? / 1000.0,

@@ -24,14 +24,14 @@ pub const KEYS: u64 = 10_000;
 pub const VALUE: [u8; 64] = [b'v'; 64];
 /// Warm-up time before the measurement.
 pub const WARM_UP: Duration = Duration::from_secs(1);
-/// Time limit for the last answers after the measurement.
-const END_WITHIN: Duration = Duration::from_secs(20);
+/// Timeout for the last answers after the measurement.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of clients that write all keys before the measurement, on one connection.
-const FILLING: u32 = 64;
+const FILL_CLIENTS: u32 = 64;
 
 /// The kind of request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum RequestKind {
     /// A put to a key that may not exist yet.
     Fill,
     /// A put to an existing key.
@@ -43,7 +43,7 @@ pub enum Ask {
 /// The kind of request, and the number of clients and connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Load {
-    pub ask: Ask,
+    pub kind: RequestKind,
     pub clients: u32,
     /// At most the number of clients.
     pub connections: u32,
@@ -53,14 +53,14 @@ impl FromStr for Load {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (ask, numbers) = match text.strip_prefix("get:") {
-            Some(rest) => (Ask::Get, rest),
-            None => (Ask::Put, text),
+        let (kind, numbers) = match text.strip_prefix("get:") {
+            Some(rest) => (RequestKind::Get, rest),
+            None => (RequestKind::Put, text),
         };
         let (clients, connections) = numbers.split_once('/').unwrap_or((numbers, numbers));
         match (clients.parse(), connections.parse()) {
             (Ok(clients @ 1..=1024), Ok(connections)) if (1..=clients).contains(&connections) => {
-                Ok(Self { ask, clients, connections })
+                Ok(Self { kind, clients, connections })
             }
             _ => Err("expected CLIENTS or CLIENTS/CONNECTIONS, as in 64, 256/4 or get:256/4; at most 1024".to_owned()),
         }
@@ -69,18 +69,18 @@ impl FromStr for Load {
 
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ask = if self.ask == Ask::Get { "get" } else { "put" };
+        let kind = if self.kind == RequestKind::Get { "get" } else { "put" };
         match (self.clients, self.connections) {
-            (1, _) => write!(f, "{ask}, 1 client"),
-            (clients, connections) if clients == connections => write!(f, "{ask}, {clients} clients"),
-            (clients, connections) => write!(f, "{ask}, {clients} clients over {connections} connections"),
+            (1, _) => write!(f, "{kind}, 1 client"),
+            (clients, connections) if clients == connections => write!(f, "{kind}, {clients} clients"),
+            (clients, connections) => write!(f, "{kind}, {clients} clients over {connections} connections"),
         }
     }
 }
 
 /// The results of one run. Times are in microseconds.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Figures {
+pub struct Metrics {
     /// Answered requests per second.
     pub per_second: f64,
     /// The median latency.
@@ -95,9 +95,9 @@ pub struct Figures {
 
 /// The state that all clients of a run share.
 #[derive(Clone)]
-pub struct Meter(Arc<Mutex<State>>);
+pub struct Meter(Arc<Mutex<MeterState>>);
 
-struct State {
+struct MeterState {
     /// Keys that are still to be written, in order. After them, keys are chosen at random until the time is over.
     fill: std::ops::Range<u64>,
     since: Instant,
@@ -110,7 +110,7 @@ impl Meter {
     fn new(fill: std::ops::Range<u64>, since: Instant, length: Duration) -> Self {
         // From 100 ns to a minute, with a precision of one in a thousand.
         let latencies = Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds make sense");
-        Self(Arc::new(Mutex::new(State { fill, since, until: since + length, latencies, answered: 0 })))
+        Self(Arc::new(Mutex::new(MeterState { fill, since, until: since + length, latencies, answered: 0 })))
     }
 
     /// The key of the next request, or `None` if it is time to stop.
@@ -129,30 +129,32 @@ impl Meter {
         state.answered += u64::from(window.contains(&now));
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MeterState> {
         self.0.lock().expect("no thread panics while it holds this lock")
     }
 }
 
 /// Connects and sends no request, to test whether a server accepts clients.
-pub async fn visit<P: Future<Output = Result<(), BoxError>>>(
-    play: impl Fn(Ask, u32, Meter) -> P,
+pub async fn probe<P: Future<Output = Result<(), BoxError>>>(
+    run_connection: impl Fn(RequestKind, u32, Meter) -> P,
 ) -> Result<(), BoxError> {
-    play(Ask::Get, 1, Meter::new(0..0, Instant::now(), Duration::ZERO)).await
+    run_connection(RequestKind::Get, 1, Meter::new(0..0, Instant::now(), Duration::ZERO)).await
 }
 
 /// Writes every key once.
-pub async fn fill<P: Future<Output = Result<(), BoxError>>>(play: impl Fn(Ask, u32, Meter) -> P) -> Result<(), BoxError> {
-    play(Ask::Fill, FILLING, Meter::new(0..KEYS, Instant::now(), Duration::ZERO)).await
+pub async fn fill<P: Future<Output = Result<(), BoxError>>>(
+    run_connection: impl Fn(RequestKind, u32, Meter) -> P,
+) -> Result<(), BoxError> {
+    run_connection(RequestKind::Fill, FILL_CLIENTS, Meter::new(0..KEYS, Instant::now(), Duration::ZERO)).await
 }
 
-/// Measures one load. `play` runs all clients of one connection.
+/// Measures one load. `run_connection` runs all clients of one connection.
 pub async fn measure<P>(
     load: Load,
     length: Duration,
     servers: &Servers,
-    play: impl Fn(Ask, u32, Meter) -> P,
-) -> Result<Figures, BoxError>
+    run_connection: impl Fn(RequestKind, u32, Meter) -> P,
+) -> Result<Metrics, BoxError>
 where
     P: Future<Output = Result<(), BoxError>> + Send + 'static,
 {
@@ -161,7 +163,7 @@ where
     let mut connections = JoinSet::new();
     for number in 0..load.connections {
         let clients = load.clients / load.connections + u32::from(number < load.clients % load.connections);
-        connections.spawn(play(load.ask, clients, meter.clone()));
+        connections.spawn(run_connection(load.kind, clients, meter.clone()));
     }
     sleep_until(since).await;
     let before = [servers.processor_us()?, processor_us("self")?];
@@ -173,13 +175,13 @@ where
         }
         Ok::<(), BoxError>(())
     };
-    timeout(END_WITHIN, all_ended).await.map_err(|_| "requests without an answer")??;
+    timeout(DRAIN_TIMEOUT, all_ended).await.map_err(|_| "requests without an answer")??;
     let state = meter.state();
     if state.answered == 0 {
         return Err("nothing was answered".into());
     }
     let answered = state.answered as f64;
-    Ok(Figures {
+    Ok(Metrics {
         per_second: answered / length.as_secs_f64(),
         p50_us: state.latencies.value_at_quantile(0.5) as f64 / 1000.0,
         p99_us: state.latencies.value_at_quantile(0.99) as f64 / 1000.0,
@@ -194,12 +196,12 @@ mod tests {
 
     #[test]
     fn loads_are_parsed_and_printed() {
-        let told = |text: &str| text.parse::<Load>().map(|load| load.to_string());
-        assert_eq!(told("1").unwrap(), "put, 1 client");
-        assert_eq!(told("64").unwrap(), "put, 64 clients");
-        assert_eq!(told("get:256/4").unwrap(), "get, 256 clients over 4 connections");
+        let round_trip = |text: &str| text.parse::<Load>().map(|load| load.to_string());
+        assert_eq!(round_trip("1").unwrap(), "put, 1 client");
+        assert_eq!(round_trip("64").unwrap(), "put, 64 clients");
+        assert_eq!(round_trip("get:256/4").unwrap(), "get, 256 clients over 4 connections");
         for wrong in ["", "0", "4/5", "4/0", "get:", "2000", "put:1"] {
-            assert!(told(wrong).unwrap_err().contains("256/4"), "{wrong}");
+            assert!(round_trip(wrong).unwrap_err().contains("256/4"), "{wrong}");
         }
     }
 
@@ -219,11 +221,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_visitor_asks_nothing() {
-        let play = async |_, clients, meter: Meter| {
+    async fn probe_sends_no_request() {
+        let run_connection = async |_, clients, meter: Meter| {
             assert_eq!((clients, meter.next_key(Instant::now())), (1, None));
             Ok(())
         };
-        visit(play).await.unwrap();
+        probe(run_connection).await.unwrap();
     }
 }

@@ -1,6 +1,6 @@
 //! The report: a table of medians, and optionally all runs.
 
-use crate::load::{Figures, Load};
+use crate::load::{Load, Metrics};
 use serde_json::{Value, json};
 use std::fs;
 
@@ -10,7 +10,7 @@ pub struct Run {
     /// The round, from 1.
     pub round: u32,
     pub system: String,
-    pub figures: Figures,
+    pub metrics: Metrics,
     /// Bytes written to the disk per put, if known.
     pub written: Option<f64>,
 }
@@ -19,12 +19,12 @@ pub struct Run {
 type Column = (&'static str, &'static str, fn(&Run) -> f64);
 
 const COLUMNS: [Column; 6] = [
-    ("operations/s", "", |run| run.figures.per_second),
-    ("p50", " ms", |run| run.figures.p50_us / 1000.0),
-    ("p99", " ms", |run| run.figures.p99_us / 1000.0),
-    ("servers' processor time", " us", |run| run.figures.servers_us),
+    ("operations/s", "", |run| run.metrics.per_second),
+    ("p50", " ms", |run| run.metrics.p50_us / 1000.0),
+    ("p99", " ms", |run| run.metrics.p99_us / 1000.0),
+    ("servers' processor time", " us", |run| run.metrics.servers_us),
     ("written to disk", " B", |run| run.written.unwrap_or(f64::NAN)),
-    ("load generator's time", " us", |run| run.figures.client_us),
+    ("load generator's time", " us", |run| run.metrics.client_us),
 ];
 
 /// A Markdown table with a row for each system and load. In brackets, each value is given as a multiple of the first
@@ -42,11 +42,11 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
                 continue;
             }
             let cells = COLUMNS.map(|(_, unit, figure)| {
-                let figures: Vec<f64> = own.iter().map(|run| figure(run)).filter(|figure| figure.is_finite()).collect();
-                if figures.is_empty() {
+                let values: Vec<f64> = own.iter().map(|run| figure(run)).filter(|figure| figure.is_finite()).collect();
+                if values.is_empty() {
                     return "-".to_owned();
                 }
-                let value = format!("{}{unit}", rounded(median(figures), 3));
+                let value = format!("{}{unit}", rounded(median(values), 3));
                 // Ratios are computed within a round, when both systems had the same conditions.
                 let pairs = own.iter().filter_map(|run| {
                     let other = reference.iter().find(|other| other.round == run.round)?;
@@ -98,7 +98,7 @@ pub fn json(runs: &[Run]) -> String {
 }
 
 fn fields(run: &Run) -> Value {
-    let Figures { per_second, p50_us, p99_us, servers_us, client_us } = run.figures;
+    let Metrics { per_second, p50_us, p99_us, servers_us, client_us } = run.metrics;
     json!({
         "load": run.load.to_string(),
         "round": run.round,
@@ -146,12 +146,12 @@ mod tests {
     #[test]
     fn ratios_are_those_within_a_round() {
         let load: Load = "64".parse().unwrap();
-        let figures = |all| Figures { per_second: all, p50_us: all, p99_us: all, servers_us: all, client_us: all };
+        let metrics = |all| Metrics { per_second: all, p50_us: all, p99_us: all, servers_us: all, client_us: all };
         let run = |round, system: &str, all| Run {
             load,
             round,
             system: system.to_owned(),
-            figures: figures(all),
+            metrics: metrics(all),
             written: None,
         };
         let mut runs = vec![run(1, "a", 100.0), run(2, "a", 1000.0), run(3, "a", 200.0)];

@@ -13,13 +13,12 @@ use std::{
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-/// Time limit for a system to become ready.
-const START_WITHIN: Duration = Duration::from_secs(60);
-/// Time for a system to end by itself. Only then can a build that counts its calls write what it has counted
-/// (`deploy/build`).
-const END_WITHIN: Duration = Duration::from_secs(5);
-/// Interval between checks whether it is ready, or has ended.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+/// Timeout for a system to become ready.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a graceful exit. A profiling build writes its counters only on a graceful exit (`deploy/build`).
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between checks whether a system is ready, or has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The clock tick of `/proc/PID/stat`: a hundredth of a second on all common architectures.
 const TICK_US: u64 = 10_000;
 
@@ -45,10 +44,10 @@ impl Servers {
     pub fn start(&mut self, command: &[&str]) -> Result<(), BoxError> {
         let log = File::create(self.log(self.processes.len()))?;
         // If this process is killed, its children are too.
-        let mut parented = Command::new("setpriv");
-        parented.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.folder.path());
-        parented.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.processes.push(parented.spawn().map_err(|error| format!("cannot start {}: {error}", command[0]))?);
+        let mut child_command = Command::new("setpriv");
+        child_command.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.folder.path());
+        child_command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        self.processes.push(child_command.spawn().map_err(|error| format!("cannot start {}: {error}", command[0]))?);
         Ok(())
     }
 
@@ -56,11 +55,11 @@ impl Servers {
         self.path(&format!("server-{number}.log"))
     }
 
-    /// Repeats `ask` until it returns an answer.
-    pub async fn wait_for<T>(&mut self, mut ask: impl AsyncFnMut() -> Option<T>) -> Result<T, BoxError> {
-        let deadline = Instant::now() + START_WITHIN;
+    /// Retries `poll` until it returns an answer.
+    pub async fn wait_for<T>(&mut self, mut poll: impl AsyncFnMut() -> Option<T>) -> Result<T, BoxError> {
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            if let Some(answer) = ask().await {
+            if let Some(answer) = poll().await {
                 return Ok(answer);
             }
             let mut ended = None;
@@ -73,9 +72,9 @@ impl Servers {
                 return Err(format!("a server has ended ({status}); its log, newest lines first: {last:#?}").into());
             }
             if Instant::now() > deadline {
-                return Err(format!("it does not serve after {START_WITHIN:?}").into());
+                return Err(format!("it does not serve after {START_TIMEOUT:?}").into());
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -92,10 +91,10 @@ impl Drop for Servers {
         for process in &self.processes {
             let _ = kill_process(Pid::from_child(process), Signal::TERM);
         }
-        let deadline = Instant::now() + END_WITHIN;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         let runs = |process: &mut Child| matches!(process.try_wait(), Ok(None));
         while self.processes.iter_mut().any(runs) && Instant::now() < deadline {
-            thread::sleep(ASK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         self.processes.iter_mut().for_each(|process| drop(process.kill()));
         self.processes.iter_mut().for_each(|process| drop(process.wait()));
@@ -130,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processes_end_with_their_owner_and_so_does_their_data() {
+    fn drop_stops_processes_and_removes_data() {
         let parent = tempfile::tempdir().unwrap();
         let mut servers = Servers::new(parent.path()).unwrap();
         servers.start(&["sleep", "1000"]).unwrap();
@@ -142,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_may_have_any_name() {
+    fn stat_parser_accepts_any_process_name() {
         let stat = "77 (a (strange) name) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
         assert_eq!(ticks(stat), Some(300));
     }

@@ -1,6 +1,6 @@
 //! The systems that can be compared, and the packages they need.
 
-use crate::load::{Ask, Load};
+use crate::load::{Load, RequestKind};
 use std::{env, path::Path};
 
 /// The path in Debian's package.
@@ -35,21 +35,21 @@ pub const ALL: [(&str, System); 8] = [
 impl System {
     /// The missing Debian package, if any.
     pub fn missing(self) -> Option<&'static str> {
-        let there = |program: &str| {
+        let is_installed = |program: &str| {
             let folders = env::var_os("PATH").unwrap_or_default();
             env::split_paths(&folders).any(|folder| folder.join(program).is_file())
         };
         match self {
-            System::Etcd if !there("etcd") => Some("etcd-server"),
-            System::ZooKeeper if !(there("java") && Path::new(ZOOKEEPER_JAR).exists()) => Some("zookeeper"),
-            System::Redis if !there("redis-server") => Some("redis-server"),
+            System::Etcd if !is_installed("etcd") => Some("etcd-server"),
+            System::ZooKeeper if !(is_installed("java") && Path::new(ZOOKEEPER_JAR).exists()) => Some("zookeeper"),
+            System::Redis if !is_installed("redis-server") => Some("redis-server"),
             _ => None,
         }
     }
 
     /// Whether the system supports this load.
-    pub fn takes(self, load: Load) -> bool {
-        self != System::Floor || load.ask == Ask::Put
+    pub fn supports(self, load: Load) -> bool {
+        self != System::Floor || load.kind == RequestKind::Put
     }
 }
 

@@ -5,7 +5,7 @@
 
 use crate::{
     BoxError,
-    load::{Ask, Meter, VALUE},
+    load::{Meter, RequestKind, VALUE},
 };
 use std::{collections::VecDeque, net::SocketAddr};
 use tokio::{
@@ -15,30 +15,35 @@ use tokio::{
 };
 
 /// The protocol of a store.
-pub trait Dialect: Send + Sync {
+pub trait Protocol: Send + Sync {
     /// Bytes to send before all requests. The store answers them.
-    fn greeting(&self) -> Vec<u8> {
+    fn handshake(&self) -> Vec<u8> {
         Vec::new()
     }
 
     /// Appends a request for a key.
-    fn ask(&mut self, key: u64, out: &mut Vec<u8>);
+    fn push_request(&mut self, key: u64, out: &mut Vec<u8>);
 
     /// The length of the first answer in `bytes`, or `None` if it is incomplete.
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError>;
+    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError>;
 
     /// Bytes to send at the end, if any. The store then closes the connection.
-    fn farewell(&self) -> Vec<u8> {
+    fn close_request(&self) -> Vec<u8> {
         Vec::new()
     }
 }
 
 /// Runs `clients` clients on one connection.
-pub async fn play(at: SocketAddr, mut dialect: impl Dialect, clients: u32, meter: Meter) -> Result<(), BoxError> {
+pub async fn run_connection(
+    at: SocketAddr,
+    mut protocol: impl Protocol,
+    clients: u32,
+    meter: Meter,
+) -> Result<(), BoxError> {
     let mut stream = TcpStream::connect(at).await?;
     stream.set_nodelay(true)?;
-    greet(&mut stream, &dialect).await?;
-    // The start times of the requests under way.
+    shake_hands(&mut stream, &protocol).await?;
+    // The start times of the requests in flight.
     let mut begun = VecDeque::new();
     let (mut out, mut input) = (Vec::new(), Vec::with_capacity(1 << 16));
     let mut free = clients;
@@ -48,7 +53,7 @@ pub async fn play(at: SocketAddr, mut dialect: impl Dialect, clients: u32, meter
             && let Some(key) = meter.next_key(now)
         {
             free -= 1;
-            dialect.ask(key, &mut out);
+            protocol.push_request(key, &mut out);
             begun.push_back(now);
         }
         if begun.is_empty() {
@@ -61,25 +66,25 @@ pub async fn play(at: SocketAddr, mut dialect: impl Dialect, clients: u32, meter
         }
         let now = Instant::now();
         let mut taken = 0;
-        while let Some(length) = dialect.answer(&input[taken..])? {
+        while let Some(length) = protocol.answer_len(&input[taken..])? {
             taken += length;
             free += 1;
             meter.answered(begun.pop_front().ok_or("more answers than requests")?, now);
         }
         input.drain(..taken);
     }
-    let farewell = dialect.farewell();
-    if !farewell.is_empty() {
-        stream.write_all(&farewell).await?;
+    let close_request = protocol.close_request();
+    if !close_request.is_empty() {
+        stream.write_all(&close_request).await?;
         stream.read_to_end(&mut input).await?;
     }
     Ok(())
 }
 
-async fn greet(stream: &mut TcpStream, dialect: &impl Dialect) -> Result<(), BoxError> {
-    let greeting = dialect.greeting();
-    if !greeting.is_empty() {
-        stream.write_all(&greeting).await?;
+async fn shake_hands(stream: &mut TcpStream, protocol: &impl Protocol) -> Result<(), BoxError> {
+    let handshake = protocol.handshake();
+    if !handshake.is_empty() {
+        stream.write_all(&handshake).await?;
         let length = stream.read_u32().await?;
         stream.read_exact(&mut vec![0; length as usize]).await?;
     }
@@ -87,23 +92,23 @@ async fn greet(stream: &mut TcpStream, dialect: &impl Dialect) -> Result<(), Box
 }
 
 /// The protocol of Redis, with length-prefixed texts.
-pub struct Redis(pub Ask);
+pub struct Redis(pub RequestKind);
 
-impl Dialect for Redis {
-    fn ask(&mut self, key: u64, out: &mut Vec<u8>) {
+impl Protocol for Redis {
+    fn push_request(&mut self, key: u64, out: &mut Vec<u8>) {
         match self.0 {
-            Ask::Fill | Ask::Put => {
+            RequestKind::Fill | RequestKind::Put => {
                 out.extend(format!("*3\r\n$3\r\nSET\r\n$16\r\nbench/{key:010}\r\n${}\r\n", VALUE.len()).as_bytes());
                 out.extend(VALUE);
                 out.extend(b"\r\n");
             }
-            Ask::Get => out.extend(format!("*2\r\n$3\r\nGET\r\n$16\r\nbench/{key:010}\r\n").as_bytes()),
+            RequestKind::Get => out.extend(format!("*2\r\n$3\r\nGET\r\n$16\r\nbench/{key:010}\r\n").as_bytes()),
         }
     }
 
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
-        let expected: &[u8] = if self.0 == Ask::Get { b"$64\r\n" } else { b"+OK\r\n" };
-        let value = if self.0 == Ask::Get { VALUE.len() + 2 } else { 0 };
+    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+        let expected: &[u8] = if self.0 == RequestKind::Get { b"$64\r\n" } else { b"+OK\r\n" };
+        let value = if self.0 == RequestKind::Get { VALUE.len() + 2 } else { 0 };
         if !bytes.starts_with(&expected[..expected.len().min(bytes.len())]) {
             return Err(format!("Redis answers {}", String::from_utf8_lossy(bytes)).into());
         }
@@ -114,20 +119,20 @@ impl Dialect for Redis {
 /// The protocol of the floor: requests of 88 bytes, answers of 16.
 pub struct Floor;
 
-impl Dialect for Floor {
-    fn ask(&mut self, key: u64, out: &mut Vec<u8>) {
+impl Protocol for Floor {
+    fn push_request(&mut self, key: u64, out: &mut Vec<u8>) {
         out.extend(format!("bench/{key:010}").as_bytes());
         out.extend(VALUE);
         out.extend(key.to_le_bytes());
     }
 
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         Ok((bytes.len() >= crate::floor::ANSWER).then_some(crate::floor::ANSWER))
     }
 }
 
 /// The protocol of ZooKeeper: a length, then numbers and length-prefixed texts, all big-endian.
-pub struct ZooKeeper(pub Ask);
+pub struct ZooKeeper(pub RequestKind);
 
 mod opcode {
     pub const CREATE: i32 = 1;
@@ -161,8 +166,8 @@ impl ZooKeeper {
     }
 }
 
-impl Dialect for ZooKeeper {
-    fn greeting(&self) -> Vec<u8> {
+impl Protocol for ZooKeeper {
+    fn handshake(&self) -> Vec<u8> {
         let mut connect = vec![0; 4 + 8];
         connect.extend(SESSION_TIMEOUT_MS.to_be_bytes());
         // No session to resume, with an empty password.
@@ -172,34 +177,34 @@ impl Dialect for ZooKeeper {
         [&(connect.len() as i32).to_be_bytes()[..], &connect].concat()
     }
 
-    fn ask(&mut self, key: u64, out: &mut Vec<u8>) {
+    fn push_request(&mut self, key: u64, out: &mut Vec<u8>) {
         let path = format!("/bench{key:010}");
         let path = [&(path.len() as i32).to_be_bytes(), path.as_bytes()].concat();
         let value = [&(VALUE.len() as i32).to_be_bytes()[..], &VALUE].concat();
         match self.0 {
             // One entry in the access control list: all permissions for everyone. No flags.
-            Ask::Fill => {
+            RequestKind::Fill => {
                 let anyone = [&[0, 0, 0, 1, 0, 0, 0, 31, 0, 0, 0, 5], &b"world"[..], &[0, 0, 0, 6], b"anyone"].concat();
                 Self::request(opcode::CREATE, &[&path, &value, &anyone, &[0; 4]], out);
             }
             // With any version of the key.
-            Ask::Put => Self::request(opcode::SET_DATA, &[&path, &value, &(-1_i32).to_be_bytes()], out),
+            RequestKind::Put => Self::request(opcode::SET_DATA, &[&path, &value, &(-1_i32).to_be_bytes()], out),
             // `sync` before a read is the documented way to see all acknowledged writes. No watch on the key.
-            Ask::Get => {
+            RequestKind::Get => {
                 Self::request(opcode::SYNC, &[&path], out);
                 Self::request(opcode::GET_DATA, &[&path, &[0]], out);
             }
         }
     }
 
-    fn answer(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+    fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         match Self::frame(bytes)? {
-            Some(first) if self.0 == Ask::Get => Ok(Self::frame(&bytes[first..])?.map(|second| first + second)),
-            answer => Ok(answer),
+            Some(first) if self.0 == RequestKind::Get => Ok(Self::frame(&bytes[first..])?.map(|second| first + second)),
+            length => Ok(length),
         }
     }
 
-    fn farewell(&self) -> Vec<u8> {
+    fn close_request(&self) -> Vec<u8> {
         let mut out = Vec::new();
         Self::request(opcode::CLOSE_SESSION, &[], &mut out);
         out

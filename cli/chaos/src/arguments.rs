@@ -7,7 +7,7 @@ use iosdb_core::Span;
 use std::path::PathBuf;
 
 /// The longest run. The history of the clients stays in memory until it is checked.
-const LONGEST: Span = Span::secs(3600);
+const DURATION_MAX: Span = Span::secs(3600);
 
 #[derive(Args, Clone, Debug)]
 pub struct Chaos {
@@ -37,10 +37,10 @@ pub struct Chaos {
     pub require_all: bool,
 }
 
-/// Parses a duration from above zero to [`LONGEST`].
+/// Parses a duration from above zero to [`DURATION_MAX`].
 fn length(text: &str) -> Result<Span, String> {
     match span(text)? {
-        span if span > LONGEST => Err(format!("must be at most {LONGEST}; use several runs instead")),
+        span if span > DURATION_MAX => Err(format!("must be at most {DURATION_MAX}; use several runs instead")),
         span => Ok(span),
     }
 }

@@ -1,7 +1,7 @@
 //! The rules for locks and leases. After a run, they compare the records of clients with the changes of the store.
 //!
-//! Clients and watches use one clock. A client relies on a lock or a lease by that clock, so these promises hold only
-//! while the clocks of the members run at the same rate. What overlaps with a clock fault is not checked by time. The
+//! Clients and watches use one clock. A client relies on a lock or a lease by that clock, so these guarantees hold only
+//! while the clocks of the members run at the same rate. Timing checks skip records that overlap a clock fault. The
 //! rules for fencing tokens need no clock and always hold.
 
 use iosdb_checker::history::LeftOut;
@@ -18,13 +18,13 @@ pub const LEASED: &[u8] = b"lease/";
 /// The key that bursts of large values write.
 pub const BURST: &[u8] = b"burst";
 /// The longest time from the end of a lease's time to live to its deletion, not counting faults.
-const LATE_MAX: Span = Span::secs(10);
+const EXPIRY_DELAY_MAX: Span = Span::secs(10);
 
-/// One client's time with the lock.
+/// An interval in which one client held the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Turn {
+pub struct LockHold {
     pub token: Revision,
-    /// The client has relied on the lock from here to [`Turn::until`].
+    /// The client has relied on the lock from here to [`LockHold::until`].
     pub from: Time,
     pub until: Time,
 }
@@ -38,76 +38,76 @@ pub struct LeaseUse {
     pub sent: Time,
     /// When the last refresh was answered; `None` if one may still take effect.
     pub last: Option<Time>,
-    /// When the client has asked to end it.
+    /// When the client requested the revocation.
     pub revoked: Option<Time>,
-    /// When the client learned that it had ended.
-    pub gone: Option<Time>,
+    /// When the client learned that the lease had expired.
+    pub found_expired: Option<Time>,
 }
 
 /// The records of the clients with locks and leases.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Records {
-    pub turns: Vec<Turn>,
+pub struct ClaimRecords {
+    pub lock_holds: Vec<LockHold>,
     pub leases: Vec<LeaseUse>,
     /// The number of writes that were sent after the lock was released, and refused.
     pub refused_writes: u64,
 }
 
-/// The changes that the watches have got.
+/// The changes that the watches received.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Seen {
+pub struct WatchedChanges {
     /// All changes, in order.
     pub changes: Vec<Change>,
-    /// When the first client got each of them.
+    /// The earliest arrival time of each change.
     pub arrived: Vec<Time>,
 }
 
 /// A fault, from its beginning until the cluster had recovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Disturbance {
+pub struct FaultWindow {
     pub from: Time,
     pub until: Time,
-    pub of_clocks: bool,
+    pub is_clock_fault: bool,
 }
 
 /// The numbers of records, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClaimCounts {
     /// How many times a client got the lock.
-    pub turns: usize,
+    pub lock_holds: usize,
     pub refused_writes: u64,
     pub leases: usize,
 }
 
-impl Records {
+impl ClaimRecords {
     pub fn counts(&self) -> ClaimCounts {
-        let Records { turns, leases, refused_writes } = self;
-        ClaimCounts { turns: turns.len(), leases: leases.len(), refused_writes: *refused_writes }
+        let ClaimRecords { lock_holds, leases, refused_writes } = self;
+        ClaimCounts { lock_holds: lock_holds.len(), leases: leases.len(), refused_writes: *refused_writes }
     }
 
-    pub fn add(&mut self, other: Records) {
-        self.turns.extend(other.turns);
+    pub fn add(&mut self, other: ClaimRecords) {
+        self.lock_holds.extend(other.lock_holds);
         self.leases.extend(other.leases);
         self.refused_writes += other.refused_writes;
     }
 
     /// Returns the first broken rule.
-    pub fn check(&self, seen: &Seen, disturbances: &[Disturbance]) -> Result<(), String> {
+    pub fn check(&self, seen: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
         check_tokens(&seen.changes)?;
-        self.check_turns(disturbances)?;
-        self.check_leases(seen, disturbances)
+        self.check_lock_holds(fault_windows)?;
+        self.check_leases(seen, fault_windows)
     }
 
     /// One holder at a time, and tokens that only grow.
-    fn check_turns(&self, disturbances: &[Disturbance]) -> Result<(), String> {
-        let mut turns = self.turns.clone();
-        turns.sort_by_key(|turn| turn.token);
-        for pair in turns.windows(2) {
-            let [Turn { token, until, .. }, next] = [pair[0], pair[1]];
+    fn check_lock_holds(&self, fault_windows: &[FaultWindow]) -> Result<(), String> {
+        let mut lock_holds = self.lock_holds.clone();
+        lock_holds.sort_by_key(|hold| hold.token);
+        for pair in lock_holds.windows(2) {
+            let [LockHold { token, until, .. }, next] = [pair[0], pair[1]];
             if token == next.token {
                 return Err(format!("two clients got the lock with the token {token}"));
             }
-            if next.from < until && !has_clock_fault(disturbances, pair[0].from.min(next.from), until) {
+            if next.from < until && !has_clock_fault(fault_windows, pair[0].from.min(next.from), until) {
                 let early = until.since(next.from);
                 let next = next.token;
                 return Err(format!(
@@ -118,7 +118,7 @@ impl Records {
         Ok(())
     }
 
-    fn check_leases(&self, seen: &Seen, disturbances: &[Disturbance]) -> Result<(), String> {
+    fn check_leases(&self, seen: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
         let deletions = seen.changes.iter().zip(&seen.arrived).filter(|(change, _)| change.value.is_none());
         let deletions: BTreeMap<&[u8], (Revision, Time)> =
             deletions.map(|(change, arrived)| (&change.key[..], (change.revision, *arrived))).collect();
@@ -131,18 +131,19 @@ impl Records {
             if ends.len() < lease.keys.len() || ends.iter().any(|(other, _)| *other != revision) {
                 return Err(format!("the keys of one lease, such as {name}, were deleted at different revisions"));
             }
-            if has_clock_fault(disturbances, lease.sent, arrived) {
+            if has_clock_fault(fault_windows, lease.sent, arrived) {
                 continue;
             }
-            // A hundredth for the rates of the clocks.
+            // Allow 1 % for clock drift.
             let earliest = (lease.sent + Span(lease.ttl.0 / 100 * 99)).min(lease.revoked.unwrap_or(Time::NEVER));
-            let ended_by = arrived.min(lease.gone.unwrap_or(Time::NEVER));
+            let ended_by = arrived.min(lease.found_expired.unwrap_or(Time::NEVER));
             if ended_by < earliest {
                 return Err(format!("the lease of {name} ended {} too early", earliest.since(ended_by)));
             }
             let Some(last) = lease.last else { continue };
-            let meanwhile = disturbances.iter().filter(|fault| fault.from < arrived && fault.until > last);
-            let latest = meanwhile.fold(last + lease.ttl + LATE_MAX, |at, fault| at + fault.until.since(fault.from));
+            let overlapping = fault_windows.iter().filter(|fault| fault.from < arrived && fault.until > last);
+            let latest =
+                overlapping.fold(last + lease.ttl + EXPIRY_DELAY_MAX, |at, fault| at + fault.until.since(fault.from));
             if arrived > latest {
                 return Err(format!("the lease of {name} ended {} too late", arrived.since(latest)));
             }
@@ -151,8 +152,8 @@ impl Records {
     }
 }
 
-fn has_clock_fault(disturbances: &[Disturbance], from: Time, until: Time) -> bool {
-    disturbances.iter().any(|fault| fault.of_clocks && fault.from <= until && from <= fault.until)
+fn has_clock_fault(fault_windows: &[FaultWindow], from: Time, until: Time) -> bool {
+    fault_windows.iter().any(|fault| fault.is_clock_fault && fault.from <= until && from <= fault.until)
 }
 
 /// Each write with a fencing token must take effect while its writer is the first in the queue.

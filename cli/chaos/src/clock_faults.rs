@@ -22,14 +22,14 @@ use std::{
 };
 
 /// The directories where packages install the library. The star stands for the name of the architecture.
-const FOLDERS: [&str; 4] =
+const LIBRARY_DIRS: [&str; 4] =
     ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
 const LIBRARY: &str = "libfaketimeMT.so.1";
 /// Smallest and largest jump: from far less to more than the lifetime of a client's session.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
 const JUMPS: usize = 3;
 /// Timeout for a transfer of leadership.
-const HANDED_OVER_WITHIN: Span = Span::secs(5);
+const TRANSFER_TIMEOUT: Span = Span::secs(5);
 /// The logged reasons of a leader that steps down after a jump forward.
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
@@ -48,7 +48,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         ("FAKETIME_NO_CACHE", "1".into()),
     ];
     cluster.stop(id)?;
-    cluster.start_in(id, &environment)?;
+    cluster.start_with_env(id, &environment)?;
     cluster.await_recovery()?;
     let (mut jumps, mut seen) = (Vec::new(), 0);
     for _ in 0..JUMPS {
@@ -89,8 +89,9 @@ fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64)
 /// The number of times that the member stepped down because others, or its disk, seemed to be silent for too long.
 fn step_downs(cluster: &TestCluster, id: u8) -> usize {
     let log = cluster.members.get(id).log();
-    let silent = |line: &&str| line.contains("stepped down") && STEP_DOWN_REASONS.iter().any(|why| line.contains(why));
-    log.lines().filter(silent).count()
+    let is_step_down =
+        |line: &&str| line.contains("stepped down") && STEP_DOWN_REASONS.iter().any(|why| line.contains(why));
+    log.lines().filter(is_step_down).count()
 }
 
 fn log_time(cluster: &TestCluster, id: u8) -> Option<Time> {
@@ -99,12 +100,12 @@ fn log_time(cluster: &TestCluster, id: u8) -> Option<Time> {
 
 /// Transfers the leadership to a member; returns false if it does not succeed in time.
 fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
-    cluster.wait_until(HANDED_OVER_WITHIN.times(2), |cluster| match cluster.members.leader() {
+    cluster.wait_until(TRANSFER_TIMEOUT.times(2), |cluster| match cluster.members.leader() {
         Some(leader) if leader == id => true,
         Some(leader) => {
             let request = ClientRequest::new(0, Admin::Transfer { to: Some(NodeId(id)) });
             // The answer does not matter: the loop asks for the leader again.
-            let _ = ask(cluster.members.get(leader).client, &request, HANDED_OVER_WITHIN);
+            let _ = ask(cluster.members.get(leader).client, &request, TRANSFER_TIMEOUT);
             false
         }
         None => false,
@@ -114,17 +115,17 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
 /// Writes the clock offset in seconds. The library reads the file whenever the process reads a clock, so the file is
 /// replaced atomically.
 fn set_offset(file: &Path, offset: i64) -> Result<(), RunError> {
-    let aside = file.with_extension("new");
-    let written = fs::write(&aside, format!("{offset:+}\n")).and_then(|()| fs::rename(&aside, file));
+    let temporary = file.with_extension("new");
+    let written = fs::write(&temporary, format!("{offset:+}\n")).and_then(|()| fs::rename(&temporary, file));
     written.map_err(|error| failed("set a clock", error))
 }
 
 fn library() -> Option<PathBuf> {
-    let folders = FOLDERS.iter().flat_map(|folder| match folder.split_once('*') {
+    let folders = LIBRARY_DIRS.iter().flat_map(|folder| match folder.split_once('*') {
         Some((before, after)) => {
-            let machines = fs::read_dir(before).into_iter().flatten().flatten();
-            let inside = |machine: fs::DirEntry| machine.path().join(after.trim_start_matches('/'));
-            machines.map(inside).collect()
+            let architectures = fs::read_dir(before).into_iter().flatten().flatten();
+            let inside = |architecture: fs::DirEntry| architecture.path().join(after.trim_start_matches('/'));
+            architectures.map(inside).collect()
         }
         None => vec![PathBuf::from(folder)],
     });

@@ -16,7 +16,7 @@ use std::{fs, path::Path};
 /// The number of attempts to flip a bit that matters.
 const FLIP_ATTEMPTS: usize = 30;
 /// Timeout for a member to refuse a wrong directory, or to report a damaged one.
-const REFUSED_WITHIN: Span = Span::secs(20);
+const REFUSAL_TIMEOUT: Span = Span::secs(20);
 /// The log message of a member with missing records.
 const LOST_MESSAGE: &str = "the disk lost records";
 
@@ -100,7 +100,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     }
     // Another thread writes the log, so the member may answer before the line is there.
     let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_MESSAGE);
-    if damaged && !cluster.wait_until(REFUSED_WITHIN, has_reported)? {
+    if damaged && !cluster.wait_until(REFUSAL_TIMEOUT, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
     }
     Ok(())
@@ -114,7 +114,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
-    let [copy, own] = ["old", "own"].map(|name| cluster.members.root().join(format!("n{id}-{name}")));
+    let [copy, original] = ["old", "own"].map(|name| cluster.members.root().join(format!("n{id}-{name}")));
     cluster.stop(id)?;
     copy_directory(&data, &copy)?;
     for _ in 0..2 {
@@ -122,11 +122,11 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         cluster.await_recovery()?;
         cluster.stop(id)?;
     }
-    rename(&data, &own)?;
+    rename(&data, &original)?;
     rename(&copy, &data)?;
-    let reason = refused(cluster, id, "an old copy")?;
+    let reason = expect_refusal(cluster, id, "an old copy")?;
     remove(&data)?;
-    rename(&own, &data)?;
+    rename(&original, &data)?;
     cluster.start(id)?;
     took_effect(format!("n{id}: {reason}"))
 }
@@ -136,34 +136,34 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
-    let own = cluster.members.root().join(format!("n{id}-own"));
+    let original = cluster.members.root().join(format!("n{id}-own"));
     cluster.stop(id)?;
-    rename(&data, &own)?;
-    does_not_start(cluster, id, "does not exist")?;
+    rename(&data, &original)?;
+    expect_usage_error(cluster, id, "does not exist")?;
     fs::create_dir(&data).map_err(|error| failed("make a directory", error))?;
-    does_not_start(cluster, id, "is empty")?;
+    expect_usage_error(cluster, id, "is empty")?;
     cluster.members.get(id).format()?;
-    let reason = refused(cluster, id, "empty or replaced")?;
+    let reason = expect_refusal(cluster, id, "empty or replaced")?;
     remove(&data)?;
-    rename(&own, &data)?;
+    rename(&original, &data)?;
     cluster.start(id)?;
     took_effect(format!("n{id}: {reason}"))
 }
 
 /// Starts a member without data, which must exit with a usage error.
-fn does_not_start(cluster: &mut TestCluster, id: u8, why: &str) -> Result<(), RunError> {
-    exits_with(cluster, id, Exit::Usage, why).map(drop)
+fn expect_usage_error(cluster: &mut TestCluster, id: u8, why: &str) -> Result<(), RunError> {
+    expect_exit(cluster, id, Exit::Usage, why).map(drop)
 }
 
 /// Starts a member that the others must refuse, so that it exits. Returns its last log line.
-fn refused(cluster: &mut TestCluster, id: u8, why: &str) -> Result<String, RunError> {
-    exits_with(cluster, id, Exit::Disk, why)
+fn expect_refusal(cluster: &mut TestCluster, id: u8, why: &str) -> Result<String, RunError> {
+    expect_exit(cluster, id, Exit::Disk, why)
 }
 
-fn exits_with(cluster: &mut TestCluster, id: u8, exit: Exit, why: &str) -> Result<String, RunError> {
+fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, why: &str) -> Result<String, RunError> {
     cluster.start(id)?;
     let mut ended = None;
-    cluster.require(REFUSED_WITHIN, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
+    cluster.require(REFUSAL_TIMEOUT, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
         ended = cluster.members.get_mut(id).exit_status();
         ended.is_some()
     })?;

@@ -25,14 +25,14 @@ const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
 /// Timeout for the member to need new disk space.
 const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
-const FULL: (Span, Span) = (Span::millis(200), Span::millis(3000));
+const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
 const FULL_MESSAGE: &str = "disk is full";
 /// The additional time of each sync of a stuck disk, and the shortest and longest duration of the fault.
 const SYNC_DELAY: Span = Span::millis(1200);
-const STUCK: (Span, Span) = (Span::millis(2500), Span::millis(4000));
+const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
 /// Timeout for a member under load to hit the injected error and stop.
-const STOPS_WITHIN: Span = Span::secs(20);
+const EXIT_TIMEOUT: Span = Span::secs(20);
 
 /// A mounted file system of limited size, unmounted when dropped.
 struct SmallDisk {
@@ -65,16 +65,16 @@ impl Drop for SmallDisk {
 /// Moves the data of a member to a small disk, fills the disk, and frees the space again.
 pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
-    let own = cluster.members.get(id).data.clone();
+    let original = cluster.members.get(id).data.clone();
     let mount_point = cluster.members.root().join(format!("n{id}-small"));
     // The log still grows a little until the member has stopped.
-    let disk = match SmallDisk::mount(&mount_point, size_of(&own)? + 2 * FREE_SPACE) {
+    let disk = match SmallDisk::mount(&mount_point, size_of(&original)? + 2 * FREE_SPACE) {
         Ok(disk) => disk,
         Err(why) => return skipped(format!("a small disk cannot be mounted: {why}")),
     };
     cluster.stop(id)?;
     let data = mount_point.join("data");
-    copy_directory(&own, &data)?;
+    copy_directory(&original, &data)?;
     cluster.members.get_mut(id).data = data.clone();
     cluster.start(id)?;
     let outcome = fill(cluster, id, &mount_point.join("filler"));
@@ -85,9 +85,9 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
     let full_for = outcome?;
     cluster.stop(id)?;
-    fs::remove_dir_all(&own).map_err(|error| failed("remove an old directory", error))?;
-    copy_directory(&data, &own)?;
-    cluster.members.get_mut(id).data = own;
+    fs::remove_dir_all(&original).map_err(|error| failed("remove an old directory", error))?;
+    copy_directory(&data, &original)?;
+    cluster.members.get_mut(id).data = original;
     drop(disk);
     cluster.start(id)?;
     match full_for {
@@ -109,7 +109,7 @@ fn fill(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>
     }
     let is_logged =
         cluster.wait_until(FULL_DISK_TIMEOUT, |cluster| cluster.members.get(id).log().contains(FULL_MESSAGE))?;
-    let length = if is_logged { Some(cluster.wait_between(FULL.0, FULL.1)?) } else { None };
+    let length = if is_logged { Some(cluster.wait_between(FULL_DURATION.0, FULL_DURATION.1)?) } else { None };
     drop(file);
     fs::remove_file(filler).map_err(|error| failed("make room on a disk", error))?;
     cluster.await_recovery()?;
@@ -139,8 +139,8 @@ impl Strace {
         };
         let mut strace = Self { child, trace };
         // Either strace exits soon, or it sees system calls, because the member is under load.
-        let over = cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
-        if strace.injections() > 0 || !over {
+        let is_settled = cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
+        if strace.injections() > 0 || !is_settled {
             return Ok(Ok(strace));
         }
         let errors = strace.child.stderr.take().and_then(|mut stderr| std::io::read_to_string(&mut stderr).ok());
@@ -181,27 +181,27 @@ impl Drop for Strace {
 
 /// System calls and their injected errors. After errors with a message the member must stop and log the message; the
 /// other errors may be temporary, and the member must wait until they have passed.
-const FAILURES: [(&str, &str, Option<&str>); 4] = [
+const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),
     ("pwrite64", "ENOSPC", None),
     ("pwrite64", "EROFS", None),
 ];
 /// Shortest and longest duration of a temporary error.
-const TOLERATED_FOR: (Span, Span) = (Span::millis(200), Span::millis(2000));
+const TRANSIENT_ERROR_DURATION: (Span, Span) = (Span::millis(200), Span::millis(2000));
 
 /// Makes system calls of a member fail. After an input/output error the member must stop, and work again after a
 /// restart. It must survive all other errors.
 pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
-    let (call, error, message) = *FAILURES.choose(&mut cluster.rng).expect("there are some");
+    let (call, error, message) = *INJECTED_ERRORS.choose(&mut cluster.rng).expect("there are some");
     let strace = match Strace::attach(cluster, id, call, &format!("error={error}"))? {
         Ok(strace) => strace,
         Err(why) => return skipped(why),
     };
     let Some(message) = message else {
-        cluster.wait_between(TOLERATED_FOR.0, TOLERATED_FOR.1)?;
+        cluster.wait_between(TRANSIENT_ERROR_DURATION.0, TRANSIENT_ERROR_DURATION.1)?;
         let injections = strace.injections();
         strace.detach();
         if let Some(status) = cluster.members.get_mut(id).exit_status() {
@@ -214,7 +214,7 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     };
     let mut ended = None;
     let condition = format!("{victim} stops after {call} failed with {error}");
-    cluster.require(STOPS_WITHIN, &condition, |cluster| {
+    cluster.require(EXIT_TIMEOUT, &condition, |cluster| {
         ended = cluster.members.get_mut(id).exit_status();
         ended.is_some()
     })?;
@@ -242,7 +242,7 @@ pub fn stuck_sync(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         Ok(strace) => strace,
         Err(why) => return skipped(why),
     };
-    cluster.wait_between(STUCK.0, STUCK.1)?;
+    cluster.wait_between(STUCK_DURATION.0, STUCK_DURATION.1)?;
     let injections = strace.injections();
     strace.detach();
     match injections {

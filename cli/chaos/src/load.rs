@@ -5,7 +5,7 @@
 
 use crate::{
     arguments::Chaos,
-    claim_rules::{Records, Seen, left_out},
+    claim_rules::{ClaimRecords, WatchedChanges, left_out},
     claims::Claims,
     gaps::Gaps,
     watchers::Watchers,
@@ -18,7 +18,7 @@ use iosdb_checker::history::{
 use iosdb_client::driver::Driver;
 use iosdb_core::{
     Span, Time,
-    client::{Ask, ClientOptions, Outcome},
+    client::{ClientOptions, ExecutionMode, Outcome},
     message::ReadMode,
 };
 use iosdb_net::clock::{Clock, until};
@@ -39,7 +39,7 @@ const KEYS: u64 = 5;
 const OPERATIONS_MAX: u64 = 500_000;
 /// The shortest time between the starts of two operations of a client.
 const INTERVAL_MIN: Span = Span::millis(8);
-/// Time limits of operations. Some are short, so that the history has operations with an unknown outcome.
+/// Operation timeouts. Some are short, so that the history has operations with an unknown outcome.
 const TIMEOUT: Span = Span::secs(5);
 const SHORT_TIMEOUT: Span = Span::millis(300);
 /// Timeout for checking that a key exists, after all faults.
@@ -49,9 +49,9 @@ const LOOKUP_TIMEOUT: Span = Span::secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
     pub done: u64,
-    /// They certainly had no effect.
+    /// Operations that certainly had no effect.
     pub not_done: u64,
-    /// They may have had an effect.
+    /// Operations that may have had an effect.
     pub unknown: u64,
 }
 
@@ -74,7 +74,7 @@ pub struct Load {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Result<ClientRecord, CommandError>>>,
     /// Dropping a sender wakes its client from the pause between two operations.
-    wakers: Vec<Sender<()>>,
+    stop_senders: Vec<Sender<()>>,
     others: Option<(Claims, Watchers)>,
 }
 
@@ -100,10 +100,10 @@ pub struct Observations {
     pub counts: Counts,
     /// The longest time without an answer, and the time when it ended.
     pub longest_gap: (Span, Time),
-    /// The changes that every watch got, or the violation that the watches show.
-    pub watched: Result<Seen, String>,
+    /// The changes that every watch received, or the violation that the watches show.
+    pub watched: Result<WatchedChanges, String>,
     /// What the clients with locks and leases have recorded, or the violation that they have seen.
-    pub claimed: Result<Records, String>,
+    pub claimed: Result<ClaimRecords, String>,
 }
 
 impl Load {
@@ -111,19 +111,19 @@ impl Load {
         let clients = u64::from(chaos.clients);
         let interval = INTERVAL_MIN.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
         let shared = Arc::new(Shared::default());
-        let (mut threads, mut wakers) = (Vec::new(), Vec::new());
+        let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..clients {
-            let (wake, pause) = channel();
-            wakers.push(wake);
+            let (stop_sender, stop_signal) = channel();
+            stop_senders.push(stop_sender);
             let worker = Worker::new(number, clients, endpoints, seed, shared.clone())?;
-            let most = OPERATIONS_MAX / clients;
+            let operations_max = OPERATIONS_MAX / clients;
             let spawned = std::thread::Builder::new()
                 .name(format!("client-{number}"))
-                .spawn(move || worker.work(interval, most, &pause));
+                .spawn(move || worker.work(interval, operations_max, &stop_signal));
             threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
         let others = (Claims::start(endpoints, seed)?, Watchers::start(endpoints)?);
-        Ok(Self { shared, threads, wakers, others: Some(others) })
+        Ok(Self { shared, threads, stop_senders, others: Some(others) })
     }
 
     /// The operations so far, by outcome.
@@ -149,7 +149,7 @@ impl Load {
         let counts = self.counts();
         let longest_gap = self.shared.gaps().longest();
         self.shared.stop.store(true, Ordering::Release);
-        self.wakers.clear();
+        self.stop_senders.clear();
         let (mut parts, mut lost, mut kept) = (Vec::new(), Vec::new(), Vec::new());
         for thread in std::mem::take(&mut self.threads) {
             let work = thread.join().map_err(|_| CommandError::system("go on", "a client has panicked"))??;
@@ -224,18 +224,23 @@ impl Worker {
         })
     }
 
-    fn work(mut self, interval: Span, most: u64, pause: &Receiver<()>) -> Result<ClientRecord, CommandError> {
-        while !self.shared.stop.load(Ordering::Acquire) && self.count < most {
+    fn work(
+        mut self,
+        interval: Span,
+        operations_max: u64,
+        stop_signal: &Receiver<()>,
+    ) -> Result<ClientRecord, CommandError> {
+        while !self.shared.stop.load(Ordering::Acquire) && self.count < operations_max {
             let next = self.clock.now() + interval;
             self.run_operation()?;
             // Nothing is ever sent: this waits for the next operation, or until the sender is dropped.
-            let _ = pause.recv_timeout(until(self.clock.now(), next));
+            let _ = stop_signal.recv_timeout(until(self.clock.now(), next));
         }
         // The sender is dropped after the last fault. A client that has finished early waits for it here.
-        let _ = pause.recv();
+        let _ = stop_signal.recv();
         let mut lost = Vec::new();
-        let looked_for = if self.shared.abandoned.load(Ordering::Acquire) { Vec::new() } else { self.kept.clone() };
-        for key in looked_for {
+        let keys_to_check = if self.shared.abandoned.load(Ordering::Acquire) { Vec::new() } else { self.kept.clone() };
+        for key in keys_to_check {
             if !self.contains(&key)? {
                 lost.push(key);
             }
@@ -256,12 +261,12 @@ impl Worker {
             2 => ReadMode::Stale,
             _ => ReadMode::Leader,
         };
-        let took_a_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
-        let given_up_soon = kept.is_none() && self.rng.random_bool(0.2);
-        let timeout = if given_up_soon { SHORT_TIMEOUT } else { TIMEOUT };
+        let needs_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
+        let has_short_timeout = kept.is_none() && self.rng.random_bool(0.2);
+        let timeout = if has_short_timeout { SHORT_TIMEOUT } else { TIMEOUT };
         let count = match self.ask(request, mode, timeout)? {
             history::Outcome::Done { .. } => {
-                if took_a_quorum {
+                if needs_quorum {
                     self.shared.gaps().answered(self.clock.now());
                 }
                 self.kept.extend(kept);
@@ -293,7 +298,7 @@ impl Worker {
         }
     }
 
-    /// Whether a key exists. Repeats the read until it succeeds; returns false if it never does within the time limit.
+    /// Whether a key exists. Retries the read until it succeeds; returns false on timeout.
     fn contains(&mut self, key: &str) -> Result<bool, CommandError> {
         let limit = self.clock.now() + LOOKUP_TIMEOUT;
         while self.clock.now() < limit {
@@ -310,12 +315,12 @@ impl Worker {
         let payload = encode_request(&request).map_err(|error| CommandError::system("encode a request", error))?;
         let writes = request.iter().any(Verb::writes);
         let (now, process) = (self.clock.now().0, self.number);
-        let (ask, id) = match (writes, mode) {
-            (true, _) => (Ask::Write, self.history.invoke(now, process, request)),
-            (false, ReadMode::Stale) => (Ask::Read(mode), self.history.invoke_stale(now, process, request)),
-            (false, _) => (Ask::Read(mode), self.history.invoke(now, process, request)),
+        let (execution_mode, id) = match (writes, mode) {
+            (true, _) => (ExecutionMode::Write, self.history.invoke(now, process, request)),
+            (false, ReadMode::Stale) => (ExecutionMode::Read(mode), self.history.invoke_stale(now, process, request)),
+            (false, _) => (ExecutionMode::Read(mode), self.history.invoke(now, process, request)),
         };
-        let outcome = self.client.call(ask, payload, timeout);
+        let outcome = self.client.call(execution_mode, payload, timeout);
         let outcome = match outcome.map_err(|error| CommandError::system("wait for an answer", error))? {
             Outcome::Done { revision, reply } => {
                 store::done(&verbs, revision, &reply).map_err(|error| CommandError::system("read an answer", error))?

@@ -1,8 +1,8 @@
-//! The fault `lost-disk`: a member loses its data for good, and an empty directory replaces it.
+//! The fault `lost-disk`: a member loses its data permanently, and an empty directory replaces it.
 
 use crate::{
     outcome::{FaultOutcome, RunError, failed},
-    process_faults::killed,
+    process_faults::kill_member,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, took_effect},
 };
 use iosdb_client::driver::ask;
@@ -10,7 +10,7 @@ use iosdb_core::{
     DiskNonce, NodeId, Span,
     message::{Admin, ClientRequest, ClientResponse},
 };
-use iosdb_harness::Member;
+use iosdb_harness::MemberProcess;
 use iosdb_server::Directory;
 use std::fs;
 
@@ -23,7 +23,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
     let old = await_voter(cluster, id, None)?;
-    killed(cluster, id)?;
+    kill_member(cluster, id)?;
     let data = cluster.members.get(id).data.clone();
     fs::remove_dir_all(&data).map_err(|error| failed(&format!("remove {}", data.display()), error))?;
     let others: Vec<u8> = cluster.members.ids().filter(|other| *other != id).collect();
@@ -46,7 +46,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Re
     let disk = if lost.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;
-        // The member removes its mark when it sees that it votes.
+        // The member removes its joining marker once it is a voter.
         let votes = !Directory::is_joining(&members.get(id).data);
         let own = disk_of(members.get(id), id).filter(|disk| votes && Some(*disk) != lost);
         agreed = own.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own));
@@ -57,7 +57,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Re
 }
 
 /// The disk that votes for member `id`, as far as `member` knows; `None` if it does not answer.
-fn disk_of(member: &Member, id: u8) -> Option<DiskNonce> {
+fn disk_of(member: &MemberProcess, id: u8) -> Option<DiskNonce> {
     match ask(member.client, &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
         ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,

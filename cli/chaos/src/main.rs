@@ -6,11 +6,11 @@
 //!              relay              two links between each pair of members, one per direction, with separate conditions
 //! ```
 //! Faults come one at a time. After each fault, clients must get answers again and every member must catch up and
-//! repair its data, both within a time limit; only then does the next fault begin. So there is never more damage at
-//! once than the cluster promises to survive. Every fault needs a proof that it took effect, or it does not count. At
-//! the end all acknowledged writes must exist, all members must have the same state, the history of the clients must be
-//! linearizable, all watches must have got the same changes, each once, and locks and leases must have kept their
-//! promises.
+//! repair its data, both within a timeout; only then does the next fault begin. So there is never more damage at once
+//! than the cluster promises to survive. Every fault needs a proof that it took effect, or it does not count. At the
+//! end all acknowledged writes must exist, all members must have the same state, the history of the clients must be
+//! linearizable, all watches must have received the same changes exactly once, and locks and leases must have kept
+//! their guarantees.
 //!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed repeats the faults
 //! but not the run. Only the simulator repeats a run exactly.
@@ -101,11 +101,11 @@ fn main() -> ExitCode {
     output::detect_terminals();
     let matches = Arguments::command().mut_args(without_empty_variable).get_matches();
     let exit =
-        run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())).unwrap_or_else(|failure| {
-            if !failure.message.is_empty() {
-                output::notice(format_args!("ios-chaos: {failure}"));
+        run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())).unwrap_or_else(|error| {
+            if !error.message.is_empty() {
+                output::notice(format_args!("ios-chaos: {error}"));
             }
-            failure.exit
+            error.exit
         });
     exit.into()
 }

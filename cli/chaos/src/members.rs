@@ -5,7 +5,7 @@ use iosdb::{exit::CommandError, own_path};
 use iosdb_harness::{Addresses, LocalCluster, configuration, own_address};
 use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 
-/// Nobody listens here.
+/// A port without a listener.
 const CLOSED_PORT: u16 = 7999;
 
 /// Starts the relay, and prepares the members in `root`. Each gets a configuration file of its own, which begins with
@@ -22,7 +22,7 @@ pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(Loc
             match id.cmp(&other) {
                 Ordering::Greater => addresses.peer = relay.address(id, other),
                 Ordering::Equal => {}
-                // A member that knew where a higher id listens would connect there past the relay.
+                // A member that knew where a higher id listens would connect directly and bypass the relay.
                 Ordering::Less => addresses.peer.set_port(CLOSED_PORT),
             }
         }

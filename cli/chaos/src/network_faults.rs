@@ -29,10 +29,10 @@ pub fn partition(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 pub fn one_way(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let others = cluster.members.ids().filter(|other| *other != id);
-    let speaks = cluster.rng.random_bool(0.5);
-    let cut = others.map(|other| if speaks { (id, other) } else { (other, id) }).collect();
+    let is_outbound = cluster.rng.random_bool(0.5);
+    let cut = others.map(|other| if is_outbound { (id, other) } else { (other, id) }).collect();
     let victim = cluster.describe(id);
-    cut_links(cluster, cut, &if speaks { format!("from {victim}") } else { format!("to {victim}") })
+    cut_links(cluster, cut, &if is_outbound { format!("from {victim}") } else { format!("to {victim}") })
 }
 
 /// Holds back or drops all bytes on the links in `cut` for a while. `links` describes them in the report.

@@ -6,18 +6,18 @@ use iosdb_harness::LaunchError;
 /// The outcome of an injected fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FaultOutcome {
-    /// It took effect; the text is the proof.
+    /// The fault took effect; the text is the proof.
     TookEffect(String),
-    /// It had no effect this time; the text is the reason.
+    /// The fault had no effect this time; the text is the reason.
     NoEffect(String),
-    /// It cannot be injected on this machine; the text is the reason.
+    /// The fault cannot be injected on this machine; the text is the reason.
     Skipped(String),
 }
 
 /// The reason why a run ends early.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RunError {
-    /// The cluster broke a promise.
+    /// The cluster violated a guarantee.
     Violation(String),
     /// `ios-chaos` itself failed.
     Failed(CommandError),
@@ -26,8 +26,8 @@ pub enum RunError {
 }
 
 impl From<CommandError> for RunError {
-    fn from(failure: CommandError) -> Self {
-        RunError::Failed(failure)
+    fn from(error: CommandError) -> Self {
+        RunError::Failed(error)
     }
 }
 
@@ -37,7 +37,7 @@ impl From<LaunchError> for RunError {
     }
 }
 
-/// An error of the operating system. `doing` is the failed action, as in "list a directory".
-pub fn failed(doing: &str, error: impl std::fmt::Display) -> RunError {
-    RunError::Failed(CommandError::system(doing, error))
+/// An error of the operating system. `action` is the failed action, as in "list a directory".
+pub fn failed(action: &str, error: impl std::fmt::Display) -> RunError {
+    RunError::Failed(CommandError::system(action, error))
 }

@@ -8,7 +8,7 @@ use crate::{
 };
 use iosdb::output::format_span;
 use iosdb_client::driver::Driver;
-use iosdb_core::client::{Ask, ClientOptions, Outcome};
+use iosdb_core::client::{ClientOptions, ExecutionMode, Outcome};
 use iosdb_store::{Operation, encode};
 use rand::Rng;
 use std::ops::RangeInclusive;
@@ -17,7 +17,7 @@ use std::ops::RangeInclusive;
 const VALUE: RangeInclusive<usize> = 50_000..=250_000;
 /// The bytes of a burst without a bottleneck. The watchers keep all values until the end of the run.
 const BURST_BYTES: usize = 4_000_000;
-/// The bytes per second of a narrow link or a slow disk. A burst has as many bytes as it passes in one second.
+/// The bytes per second of a narrow link or a slow disk. A burst is one second's worth of bytes.
 const BOTTLENECK: RangeInclusive<u64> = 1_000_000..=2_500_000;
 
 /// Writes many large values at once.
@@ -47,7 +47,7 @@ pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     };
     for id in cluster.members.ids() {
         cluster.stop(id)?;
-        cluster.start_in(id, &disks.environment(id))?;
+        cluster.start_with_env(id, &disks.environment(id))?;
         cluster.await_recovery()?;
     }
     let rate = cluster.rng.random_range(BOTTLENECK);
@@ -72,7 +72,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     let mut client = client.map_err(|error| failed("make a client", error))?;
     let begun = cluster.now();
     let deadline = client.now() + ANSWER_TIMEOUT;
-    (0..count).for_each(|_| _ = client.submit(Ask::Write, put.clone(), deadline));
+    (0..count).for_each(|_| _ = client.submit(ExecutionMode::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
     while outcomes.len() < count {
         client.turn(None).map_err(|error| failed("wait for answers", error))?;

@@ -1,6 +1,6 @@
 //! The faults and their order: each cycle has every fault once, shuffled by the seed.
 
-use iosdb_core::nearest;
+use iosdb_core::closest_name;
 use rand::seq::SliceRandom;
 use rand_chacha::ChaCha8Rng;
 use std::fmt;
@@ -38,7 +38,7 @@ pub enum Fault {
     OldCopy,
     /// The directory of a member is missing, empty or newly formatted.
     Emptied,
-    /// The directory of a member is deleted, and an empty one gets its vote.
+    /// The directory of a member is deleted, and an empty one replaces it as a voter.
     LostDisk,
     /// The disk of a member is full.
     FullDisk,
@@ -50,9 +50,9 @@ pub enum Fault {
     ClockJump,
     /// Many large values are written at once.
     Burst,
-    /// A burst meets links with little bandwidth.
+    /// A burst is written over throttled links.
     NarrowLink,
-    /// A burst meets disks with little throughput.
+    /// A burst is written to throttled disks.
     SlowDisk,
 }
 
@@ -83,7 +83,7 @@ impl Fault {
         SlowDisk,
     ];
 
-    /// Whether it only signals processes, and leaves their network and files alone.
+    /// Whether the fault only signals processes, and leaves their network and files alone.
     pub fn stops_processes(self) -> bool {
         matches!(self, Kill | KillAll | Pause | Stop)
     }
@@ -131,7 +131,7 @@ pub fn parse_faults(text: &str) -> Result<Faults, String> {
     for name in text.split(',') {
         let Some(fault) = Fault::ALL.into_iter().find(|fault| fault.name() == name) else {
             let names = Fault::ALL.map(Fault::name);
-            let hint = nearest(name, names).map_or(String::new(), |near| format!(" Did you mean {near}?"));
+            let hint = closest_name(name, names).map_or(String::new(), |near| format!(" Did you mean {near}?"));
             return Err(format!("unknown fault \"{name}\".{hint} Choose \"all\", or some of: {}", names.join(", ")));
         };
         faults.push(fault);

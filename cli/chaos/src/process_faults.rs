@@ -18,7 +18,7 @@ const PAUSE: (Span, Span) = (Span::millis(300), Span::millis(3000));
 pub fn kill(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
-    killed(cluster, id)?;
+    kill_member(cluster, id)?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.start(id)?;
     took_effect(format!("{victim}, ended by SIGKILL, was away for {downtime}"))
@@ -26,14 +26,14 @@ pub fn kill(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Kills all members and restarts them.
 pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    cluster.members.ids().try_for_each(|id| killed(cluster, id))?;
+    cluster.members.ids().try_for_each(|id| kill_member(cluster, id))?;
     let downtime = cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
     cluster.members.ids().try_for_each(|id| cluster.start(id))?;
     took_effect(format!("all members, ended by SIGKILL, were away for {downtime}"))
 }
 
 /// Kills a member. It is a violation if the member has ended before.
-pub fn killed(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+pub fn kill_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     match cluster.members.get_mut(id).kill().and_then(|status| status.signal()) {
         Some(KILL) => Ok(()),
         other => Err(RunError::Violation(format!("n{id} ended before it was killed (signal {other:?})"))),

@@ -11,8 +11,8 @@
 //! members connect anew.
 //!
 //! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. Then the proxy stops reading, and TCP
-//! slows the sender down. With a bandwidth, the proxy reads no faster than that: like a real link, it buffers only a
-//! little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
+//! slows the sender down. With a bandwidth limit, the proxy reads no faster than that: like a real link, it buffers
+//! only a little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
 use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
@@ -36,18 +36,18 @@ const CHUNK: usize = 16 << 10;
 const QUEUE_MAX: usize = 64;
 /// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
 const RECEIVE_BUFFER: usize = 64 << 10;
-/// A link with a bandwidth makes up for a thread that wakes this much too late.
+/// A throttled link compensates for a thread that wakes up to this much too late.
 const CATCH_UP: Span = Span::millis(2);
 /// Timeout for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
 /// for a paused process the kernel accepts it.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The treatment of bytes on a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Delivery {
     #[default]
     Pass,
-    /// They wait in the proxy until the conditions change.
+    /// Bytes wait in the proxy until the conditions change.
     Hold,
     Drop,
 }
@@ -92,12 +92,12 @@ impl std::ops::Add for LinkStats {
 /// One direction between two members.
 #[derive(Debug)]
 struct Link {
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
     changed: Condvar,
 }
 
 #[derive(Debug)]
-struct State {
+struct LinkState {
     conditions: LinkConditions,
     stats: LinkStats,
     rng: ChaCha8Rng,
@@ -107,7 +107,7 @@ struct State {
 
 /// The next step for a queued chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Action {
+enum ChunkAction {
     Pass,
     Drop,
     Close,
@@ -117,12 +117,12 @@ impl Link {
     fn new(seed: u64) -> Self {
         let rng = ChaCha8Rng::seed_from_u64(seed);
         let state =
-            State { conditions: LinkConditions::default(), stats: LinkStats::default(), rng, free_at: Time::ZERO };
+            LinkState { conditions: LinkConditions::default(), stats: LinkStats::default(), rng, free_at: Time::ZERO };
         Self { state: Mutex::new(state), changed: Condvar::new() }
     }
 
     /// A poisoned lock is ignored: no thread panics while it holds the state.
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LinkState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -143,27 +143,27 @@ impl Link {
         drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
     }
 
-    /// The time when a chunk that arrives now may leave: never before `ahead`, the time of the chunk before it.
-    fn due(&self, now: Time, ahead: Time) -> Time {
+    /// The time when a chunk that arrives now may leave: never before `previous_due`, the time of the chunk before it.
+    fn due(&self, now: Time, previous_due: Time) -> Time {
         let mut state = self.state();
         let LinkConditions { delay, jitter, .. } = state.conditions;
         let extra = Span(state.rng.random_range(0..=jitter.0));
-        (now + delay + extra).max(ahead)
+        (now + delay + extra).max(previous_due)
     }
 
     /// Waits until a chunk of `bytes` bytes, due at `due`, can be forwarded or dropped, or its connection is closed.
-    fn next_action(&self, clock: &mut Clock, due: Time, bytes: u64, closed: &AtomicBool) -> Action {
+    fn next_action(&self, clock: &mut Clock, due: Time, bytes: u64, closed: &AtomicBool) -> ChunkAction {
         let mut state = self.state();
         let mut counted_as_held = false;
         loop {
             if closed.load(Ordering::Acquire) {
-                return Action::Close;
+                return ChunkAction::Close;
             }
             let now = clock.now();
             match state.conditions.delivery {
                 Delivery::Drop => {
                     state.stats.lost += bytes;
-                    return Action::Drop;
+                    return ChunkAction::Drop;
                 }
                 Delivery::Hold => {
                     if !std::mem::replace(&mut counted_as_held, true) {
@@ -173,7 +173,7 @@ impl Link {
                 }
                 Delivery::Pass => {
                     if now >= due {
-                        return Action::Pass;
+                        return ChunkAction::Pass;
                     }
                     state.stats.delayed += 1;
                     let waited = self.changed.wait_timeout(state, until(now, due));
@@ -187,27 +187,27 @@ impl Link {
 /// The proxies of all pairs of members.
 #[derive(Debug)]
 pub struct Relay {
-    pairs: Vec<Arc<Pair>>,
+    pairs: Vec<Arc<PairProxy>>,
 }
 
-/// The proxy for two members. The member with the higher id is the dialler.
+/// The proxy for two members. The member with the higher id is the dialer.
 #[derive(Debug)]
-struct Pair {
-    dialler: usize,
+struct PairProxy {
+    dialer: usize,
     listener: usize,
-    /// The address that the dialler connects to.
+    /// The address that the dialer connects to.
     address: SocketAddr,
     /// The real address of the listener.
     target: SocketAddr,
-    /// From dialler to listener, and back.
+    /// From dialer to listener, and back.
     links: [Arc<Link>; 2],
-    connections: Mutex<Vec<Arc<Connection>>>,
+    connections: Mutex<Vec<Arc<RelayedConnection>>>,
     stopped: AtomicBool,
     resets: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Connection {
+struct RelayedConnection {
     ends: [TcpStream; 2],
     closed: AtomicBool,
 }
@@ -216,13 +216,13 @@ impl Relay {
     /// Starts a proxy for each pair of the members with listen addresses `members`. The proxies listen on `ip`.
     pub fn start(members: &[SocketAddr], ip: Ipv4Addr, seed: u64) -> io::Result<Self> {
         let mut pairs = Vec::new();
-        for dialler in 0..members.len() {
-            for listener in 0..dialler {
+        for dialer in 0..members.len() {
+            for listener in 0..dialer {
                 let socket = TcpListener::bind((ip, 0))?;
-                let number = (dialler * members.len() + listener) as u64;
+                let number = (dialer * members.len() + listener) as u64;
                 let link = |direction: u64| Arc::new(Link::new(seed ^ (number * 2 + direction)));
-                let pair = Arc::new(Pair {
-                    dialler,
+                let pair = Arc::new(PairProxy {
+                    dialer,
                     listener,
                     address: socket.local_addr()?,
                     target: members[listener],
@@ -239,15 +239,15 @@ impl Relay {
         Ok(Self { pairs })
     }
 
-    /// The address at which `dialler` reaches `listener`, which has the lower id.
-    pub fn address(&self, dialler: u8, listener: u8) -> SocketAddr {
-        self.pair(dialler, listener).address
+    /// The address at which `dialer` reaches `listener`, which has the lower id.
+    pub fn address(&self, dialer: u8, listener: u8) -> SocketAddr {
+        self.pair(dialer, listener).address
     }
 
     /// Sets the conditions of the link from one member to another.
     pub fn set(&self, from: u8, to: u8, conditions: LinkConditions) {
         let pair = self.pair(from, to);
-        pair.links[usize::from(pair.dialler != usize::from(from))].set(conditions);
+        pair.links[usize::from(pair.dialer != usize::from(from))].set(conditions);
     }
 
     /// Gives all links this bandwidth and otherwise normal conditions; `None` for no limit.
@@ -284,9 +284,9 @@ impl Relay {
         self.pairs.iter().flat_map(|pair| &pair.links)
     }
 
-    fn pair(&self, a: u8, b: u8) -> &Pair {
+    fn pair(&self, a: u8, b: u8) -> &PairProxy {
         let ids = (usize::from(a.max(b)), usize::from(a.min(b)));
-        let found = self.pairs.iter().find(|pair| (pair.dialler, pair.listener) == ids);
+        let found = self.pairs.iter().find(|pair| (pair.dialer, pair.listener) == ids);
         found.expect("every two members have a relay")
     }
 }
@@ -296,15 +296,15 @@ impl Drop for Relay {
         for pair in &self.pairs {
             pair.stopped.store(true, Ordering::Release);
             // Wakes the accepting thread. An error means that it has already ended.
-            let _ = TcpStream::connect_timeout(&pair.address, CONNECT_WITHIN);
+            let _ = TcpStream::connect_timeout(&pair.address, CONNECT_TIMEOUT);
             pair.connections().drain(..).for_each(|connection| connection.close());
             pair.links.iter().for_each(|link| link.set(LinkConditions::default()));
         }
     }
 }
 
-impl Pair {
-    fn connections(&self) -> MutexGuard<'_, Vec<Arc<Connection>>> {
+impl PairProxy {
+    fn connections(&self) -> MutexGuard<'_, Vec<Arc<RelayedConnection>>> {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -315,7 +315,7 @@ impl Pair {
             }
             // On an error the connection is closed at once, and the member connects again.
             let Ok(near) = accepted else { continue };
-            let Ok(far) = TcpStream::connect_timeout(&self.target, CONNECT_WITHIN) else { continue };
+            let Ok(far) = TcpStream::connect_timeout(&self.target, CONNECT_TIMEOUT) else { continue };
             if let Err(error) = self.join(near, far) {
                 tracing::warn!(%error, "a connection could not be relayed");
             }
@@ -328,7 +328,7 @@ impl Pair {
             end.set_nodelay(true)?;
             set_socket_recv_buffer_size(end, RECEIVE_BUFFER)?;
         }
-        let connection = Arc::new(Connection { ends: [near, far], closed: AtomicBool::new(false) });
+        let connection = Arc::new(RelayedConnection { ends: [near, far], closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
             let (link, reading, writing) = (self.links[direction].clone(), connection.clone(), connection.clone());
@@ -343,7 +343,7 @@ impl Pair {
     }
 }
 
-impl Connection {
+impl RelayedConnection {
     fn close(&self) {
         self.closed.store(true, Ordering::Release);
         // An error means that the end is already closed.
@@ -351,11 +351,11 @@ impl Connection {
     }
 
     fn read(&self, direction: usize, link: &Link, queue: &SyncSender<(Time, Vec<u8>)>) {
-        let (mut clock, mut scratch, mut ahead) = (Clock::default(), vec![0; CHUNK], Time::ZERO);
+        let (mut clock, mut scratch, mut previous_due) = (Clock::default(), vec![0; CHUNK], Time::ZERO);
         while let Ok(read @ 1..) = (&self.ends[direction]).read(&mut scratch) {
             link.throttle(&mut clock, read as u64);
-            ahead = link.due(clock.now(), ahead);
-            if queue.send((ahead, scratch[..read].to_vec())).is_err() {
+            previous_due = link.due(clock.now(), previous_due);
+            if queue.send((previous_due, scratch[..read].to_vec())).is_err() {
                 return;
             }
         }
@@ -365,9 +365,9 @@ impl Connection {
         let (mut clock, mut gap) = (Clock::default(), false);
         while let Ok((due, bytes)) = chunks.recv() {
             match link.next_action(&mut clock, due, bytes.len() as u64, &self.closed) {
-                Action::Drop => gap = true,
-                Action::Pass if !gap && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
-                Action::Pass | Action::Close => break,
+                ChunkAction::Drop => gap = true,
+                ChunkAction::Pass if !gap && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
+                ChunkAction::Pass | ChunkAction::Close => break,
             }
         }
         self.close();

@@ -13,17 +13,17 @@ use std::path::PathBuf;
 
 /// One injected fault with its times and its outcome.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Round {
+pub struct FaultRecord {
     pub fault: Fault,
     pub began: Time,
     /// The time when the cluster had recovered.
-    pub over: Time,
+    pub recovered: Time,
     pub outcome: FaultOutcome,
 }
 
 /// The verdict on a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum RunVerdict {
     /// All checks succeeded.
     Ok,
     /// A check failed, or could not be decided.
@@ -45,7 +45,7 @@ pub struct Report {
     /// The faults that were chosen on the command line.
     pub faults: Vec<Fault>,
     /// The injected faults in order.
-    pub rounds: Vec<Round>,
+    pub rounds: Vec<FaultRecord>,
     pub counts: Counts,
     /// The longest time without an answer that needs a quorum, and the time when it ended.
     pub longest_gap: (Span, Time),
@@ -53,14 +53,14 @@ pub struct Report {
     pub longest_recovery: Span,
     /// The number of keys that were put once and checked at the end.
     pub kept: usize,
-    /// The number of changes that every watch got.
+    /// The number of changes that every watch received.
     pub watched: usize,
     pub claimed: ClaimCounts,
     /// The result of the linearizability check, as a sentence.
-    pub judged: String,
-    pub end: End,
+    pub linearizability: String,
+    pub end: RunVerdict,
     /// The directory with data, logs and history; `None` if it was removed.
-    pub kept_in: Option<PathBuf>,
+    pub saved_in: Option<PathBuf>,
 }
 
 /// The number of attempts and effects of one fault, and the text of its last outcome.
@@ -125,14 +125,14 @@ impl Report {
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
         let Counts { done, not_done, unknown } = self.counts;
         let gap_cause = self.gap_cause().map_or(String::new(), |fault| format!(", at {fault}"));
-        let ClaimCounts { turns, refused_writes, leases } = self.claimed;
+        let ClaimCounts { lock_holds, refused_writes, leases } = self.claimed;
         let mut text = columns(&["FAULT", "TRIED", "TOOK EFFECT", "LAST"], &rows);
         text += &format!(
             "\n{} members, {} faults in {}, seed {}\noperations: {done} done, {not_done} not done, {unknown} unknown\n\
              longest time without an answer: {}{gap_cause}; after the end of a fault: {}\n\
              keys that were acknowledged and never written again: {}\n\
              changes that a watch at each member got: {}\n\
-             locks taken: {turns}; writes after their release, all refused: {refused_writes}; leases: {leases}\n\
+             locks taken: {lock_holds}; writes after their release, all refused: {refused_writes}; leases: {leases}\n\
              history: {}\n",
             self.nodes,
             self.faults_tried(),
@@ -142,16 +142,16 @@ impl Report {
             seconds(self.longest_recovery),
             self.kept,
             self.watched,
-            self.judged,
+            self.linearizability,
         );
         text += &match &self.end {
-            End::Ok => "verdict: ok\n".to_owned(),
-            End::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
-            End::Incomplete(why) => format!("verdict: faults without effect: {why}\n"),
-            End::Violation(why) => format!("verdict: VIOLATION: {why}\n"),
+            RunVerdict::Ok => "verdict: ok\n".to_owned(),
+            RunVerdict::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
+            RunVerdict::Incomplete(why) => format!("verdict: faults without effect: {why}\n"),
+            RunVerdict::Violation(why) => format!("verdict: VIOLATION: {why}\n"),
         };
-        if let Some(kept_in) = &self.kept_in {
-            text += &format!("directories, logs and history.jsonl are in {}\n", kept_in.display());
+        if let Some(saved_in) = &self.saved_in {
+            text += &format!("directories, logs and history.jsonl are in {}\n", saved_in.display());
         }
         text
     }
@@ -162,10 +162,10 @@ impl Report {
             json!({"name": fault.name(), "tried": tried, "took_effect": took_effect, "last": last})
         };
         let (verdict, why) = match &self.end {
-            End::Ok => ("ok", None),
-            End::Stopped => ("stopped", None),
-            End::Incomplete(why) => ("toothless", Some(why)),
-            End::Violation(why) => ("violation", Some(why)),
+            RunVerdict::Ok => ("ok", None),
+            RunVerdict::Stopped => ("stopped", None),
+            RunVerdict::Incomplete(why) => ("toothless", Some(why)),
+            RunVerdict::Violation(why) => ("violation", Some(why)),
         };
         json!({
             "seed": self.seed,
@@ -181,13 +181,13 @@ impl Report {
             "longest_recovery_ns": self.longest_recovery.0,
             "kept": self.kept,
             "watched": self.watched,
-            "locks": self.claimed.turns,
+            "locks": self.claimed.lock_holds,
             "refused_writes": self.claimed.refused_writes,
             "leases": self.claimed.leases,
-            "judged": self.judged,
+            "judged": self.linearizability,
             "verdict": verdict,
             "why": why,
-            "kept_in": self.kept_in,
+            "kept_in": self.saved_in,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     arguments::Chaos,
-    claim_rules::Disturbance,
+    claim_rules::FaultWindow,
     clock_faults, data_faults, disk_faults,
     load::{Load, Observations},
     lost_disk, members, network_faults,
@@ -10,7 +10,7 @@ use crate::{
     overload_faults,
     plan::{Fault, Plan},
     process_faults,
-    report::{End, Report, Round, check_history, seconds},
+    report::{FaultRecord, Report, RunVerdict, check_history, seconds},
     test_cluster::TestCluster,
 };
 use iosdb::{
@@ -49,7 +49,7 @@ pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, CommandError> {
     notice(format_args!("chaos with seed {seed}, {} members, in {}", chaos.nodes, root.display()));
     let mut cluster = match set_up(chaos, seed, &root) {
         Ok(cluster) => cluster,
-        Err(RunError::Failed(failure)) => return Err(failure),
+        Err(RunError::Failed(error)) => return Err(error),
         Err(RunError::Stopped) => return Ok(Exit::Error),
         Err(RunError::Violation(why)) => {
             return Err(CommandError::new(Exit::Error, format!("{why}; see {}", root.display())));
@@ -58,13 +58,13 @@ pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, CommandError> {
     let began = cluster.now();
     let mut rounds = Vec::new();
     let ended = inject_faults(chaos, &mut cluster, &mut rounds);
-    let report = judge(chaos, seed, cluster, began, rounds, ended)?;
+    let report = evaluate(chaos, seed, cluster, began, rounds, ended)?;
     report.print(global)?;
-    if report.kept_in.is_none() {
+    if report.saved_in.is_none() {
         fs::remove_dir_all(&root)
             .map_err(|error| CommandError::system(&format!("remove {}", root.display()), error))?;
     }
-    Ok(if report.end == End::Ok { Exit::Ok } else { Exit::Error })
+    Ok(if report.end == RunVerdict::Ok { Exit::Ok } else { Exit::Error })
 }
 
 /// Creates the directory for data, logs and the history. An existing one must be empty.
@@ -89,7 +89,7 @@ fn set_up(chaos: &Chaos, seed: u64, root: &Path) -> Result<TestCluster, RunError
 }
 
 /// Injects one fault after the other, until the time is over or the plan is finished.
-fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<Round>) -> Result<(), RunError> {
+fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<FaultRecord>) -> Result<(), RunError> {
     let mut plan = Plan::new(&chaos.faults, chaos.cycles);
     let first = cluster.now();
     cluster.await_recovery()?;
@@ -100,14 +100,14 @@ fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<Roun
         let outcome = inject(fault, cluster)?;
         cluster.relay.heal();
         cluster.await_recovery()?;
-        let over = cluster.now();
+        let recovered = cluster.now();
         let result = match &outcome {
             FaultOutcome::TookEffect(proof) => proof.clone(),
             FaultOutcome::NoEffect(why) => format!("without effect: {why}"),
             FaultOutcome::Skipped(why) => format!("skipped: {why}"),
         };
-        notice(format_args!("{:>8}  {fault:13} {result}", seconds(over.since(first))));
-        rounds.push(Round { fault, began, over, outcome });
+        notice(format_args!("{:>8}  {fault:13} {result}", seconds(recovered.since(first))));
+        rounds.push(FaultRecord { fault, began, recovered, outcome });
     }
     Ok(())
 }
@@ -143,27 +143,27 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
 }
 
 /// Stops the load, checks the history and the members, and returns the report.
-fn judge(
+fn evaluate(
     chaos: &Chaos,
     seed: u64,
     mut cluster: TestCluster,
     began: Time,
-    rounds: Vec<Round>,
+    rounds: Vec<FaultRecord>,
     ended: Result<(), RunError>,
 ) -> Result<Report, CommandError> {
     let lasted = cluster.now().since(began);
     cluster.relay.heal();
     let observed = cluster.load.finish(ended.is_err())?;
-    let (judged, mut end) = match judge_history(&observed) {
-        Ok(judged) => (judged, End::Ok),
-        Err(why) => ("see the verdict".to_owned(), End::Violation(why)),
+    let (linearizability, mut end) = match check_client_history(&observed) {
+        Ok(linearizability) => (linearizability, RunVerdict::Ok),
+        Err(why) => ("see the verdict".to_owned(), RunVerdict::Violation(why)),
     };
-    if end == End::Ok {
+    if end == RunVerdict::Ok {
         end = match ended.and_then(|()| check_all_and_stop(&mut cluster, &observed, &rounds)) {
-            Ok(()) => End::Ok,
-            Err(RunError::Violation(why)) => End::Violation(why),
-            Err(RunError::Stopped) => End::Stopped,
-            Err(RunError::Failed(failure)) => return Err(failure),
+            Ok(()) => RunVerdict::Ok,
+            Err(RunError::Violation(why)) => RunVerdict::Violation(why),
+            Err(RunError::Stopped) => RunVerdict::Stopped,
+            Err(RunError::Failed(error)) => return Err(error),
         };
     }
     let root = cluster.members.root().to_owned();
@@ -179,17 +179,17 @@ fn judge(
         kept: observed.kept,
         watched: observed.watched.map_or(0, |seen| seen.changes.len()),
         claimed: observed.claimed.unwrap_or_default().counts(),
-        judged,
+        linearizability,
         end,
-        kept_in: chaos.dir.is_some().then(|| root.clone()),
+        saved_in: chaos.dir.is_some().then(|| root.clone()),
     };
-    if report.end == End::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
-        report.end = End::Incomplete(report.ineffective_faults().join("; "));
+    if report.end == RunVerdict::Ok && chaos.require_all && !report.ineffective_faults().is_empty() {
+        report.end = RunVerdict::Incomplete(report.ineffective_faults().join("; "));
     }
-    if matches!(report.end, End::Violation(_)) {
-        report.kept_in = Some(root.clone());
+    if matches!(report.end, RunVerdict::Violation(_)) {
+        report.saved_in = Some(root.clone());
     }
-    if report.kept_in.is_some() {
+    if report.saved_in.is_some() {
         let path = root.join(HISTORY);
         let written = fs::write(&path, observed.history.to_string());
         written.map_err(|error| CommandError::system(&format!("write {}", path.display()), error))?;
@@ -197,8 +197,8 @@ fn judge(
     Ok(report)
 }
 
-/// Judges the history of the clients. Without the changes that the watches got, it has traces of locks and leases.
-fn judge_history(observed: &Observations) -> Result<String, String> {
+/// Checks the history of the clients. Needs the watched changes, to remove the effects of locks and leases.
+fn check_client_history(observed: &Observations) -> Result<String, String> {
     if let Err(why) = &observed.watched {
         return Ok(format!("not judged: {why}"));
     }
@@ -206,19 +206,23 @@ fn judge_history(observed: &Observations) -> Result<String, String> {
     check_history(&observed.history)
 }
 
-/// Checks that no acknowledged write is lost, that watches, locks and leases have kept their promises, that all members
-/// reach the same state, and that they stop gracefully.
-fn check_all_and_stop(cluster: &mut TestCluster, observed: &Observations, rounds: &[Round]) -> Result<(), RunError> {
+/// Checks that no acknowledged write is lost, that watches, locks and leases have kept their guarantees, that all
+/// members reach the same state, and that they stop gracefully.
+fn check_all_and_stop(
+    cluster: &mut TestCluster,
+    observed: &Observations,
+    rounds: &[FaultRecord],
+) -> Result<(), RunError> {
     if !observed.lost.is_empty() {
         return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost.join(", "))));
     }
     let (seen, claimed) = (observed.watched.as_ref(), observed.claimed.as_ref());
     let seen = seen.map_err(|why| RunError::Violation(why.clone()))?;
     let claimed = claimed.map_err(|why| RunError::Violation(why.clone()))?;
-    let faults = rounds.iter().map(|round| Disturbance {
+    let faults = rounds.iter().map(|round| FaultWindow {
         from: round.began,
-        until: round.over,
-        of_clocks: round.fault == Fault::ClockJump,
+        until: round.recovered,
+        is_clock_fault: round.fault == Fault::ClockJump,
     });
     claimed.check(seen, &faults.collect::<Vec<_>>()).map_err(RunError::Violation)?;
     cluster.await_agreement()?;

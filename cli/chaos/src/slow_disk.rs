@@ -1,4 +1,5 @@
-//! Disks with a limited throughput, without root: a preloaded library makes each write to a file wait for its turn.
+//! Disks with a limited throughput, without root: a preloaded library makes each write to a file wait for a rate
+//! limiter.
 //!
 //! The kernel's own limit needs root and a block device. `strace` delays every call alike, whatever its length. So the
 //! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process, which holds two
@@ -27,7 +28,7 @@ impl SlowDisks {
     /// Compiles the library into a new directory in `parent`, because members may still have mapped the files of an
     /// earlier call. The error says what is missing.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
-        let root = temp_dir::create(parent, "slow-disks").map_err(|failure| failure.message)?;
+        let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());
         let (source, library) = (root.join("slow_disk.c"), root.join("slow_disk.so"));
         fs::write(&source, SOURCE).map_err(unwritable)?;

@@ -72,16 +72,16 @@ impl TestCluster {
         }
     }
 
-    /// Waits for a random time between `least` and `most`, and returns it.
-    pub fn wait_between(&mut self, least: Span, most: Span) -> Result<Span, RunError> {
-        let length = Span::millis(self.rng.random_range(least.0 / 1_000_000..=most.0 / 1_000_000));
+    /// Waits for a random time between `shortest` and `longest`, and returns it.
+    pub fn wait_between(&mut self, shortest: Span, longest: Span) -> Result<Span, RunError> {
+        let length = Span::millis(self.rng.random_range(shortest.0 / 1_000_000..=longest.0 / 1_000_000));
         self.wait(length)?;
         Ok(length)
     }
 
     /// Waits until the condition holds; returns false if it does not hold in time.
-    pub fn wait_until(&mut self, within: Span, mut holds: impl FnMut(&mut Self) -> bool) -> Result<bool, RunError> {
-        let limit = self.now() + within;
+    pub fn wait_until(&mut self, timeout: Span, mut holds: impl FnMut(&mut Self) -> bool) -> Result<bool, RunError> {
+        let limit = self.now() + timeout;
         while !holds(self) {
             if self.now() >= limit {
                 return Ok(false);
@@ -94,14 +94,14 @@ impl TestCluster {
     /// Like [`Self::wait_until`], but a condition that does not hold in time is a violation.
     pub fn require(
         &mut self,
-        within: Span,
+        timeout: Span,
         condition: &str,
         holds: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), RunError> {
-        if self.wait_until(within, holds)? {
+        if self.wait_until(timeout, holds)? {
             return Ok(());
         }
-        Err(RunError::Violation(format!("not within {within}: {condition}")))
+        Err(RunError::Violation(format!("not within {timeout}: {condition}")))
     }
 
     /// Picks a member at random. In half of the cases it is the leader, if there is one.
@@ -121,11 +121,11 @@ impl TestCluster {
     }
 
     /// Starts a member with these additional environment variables.
-    pub fn start_in(&mut self, id: u8, environment: &[(&'static str, OsString)]) -> Result<(), RunError> {
+    pub fn start_with_env(&mut self, id: u8, environment: &[(&'static str, OsString)]) -> Result<(), RunError> {
         Ok(self.members.get_mut(id).start(&[], environment)?)
     }
 
-    /// It is a violation if the member does not run.
+    /// Sends a signal to a member. A member that is not running is a violation.
     pub fn signal(&self, id: u8, signal: Signal) -> Result<(), RunError> {
         self.members.get(id).signal(signal).map_err(violation)
     }
@@ -171,11 +171,11 @@ impl TestCluster {
         })?;
         let took = self.now().since(begun);
         self.longest_recovery = self.longest_recovery.max(took);
-        let goal = self.commit_index();
+        let target_index = self.commit_index();
         for id in self.members.ids() {
             let condition =
-                format!("n{id} runs, follows a leader, has caught up to index {goal} and has a complete log");
-            self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, goal))?;
+                format!("n{id} runs, follows a leader, has caught up to index {target_index} and has a complete log");
+            self.require(RECOVERY_TIMEOUT, &condition, |cluster| cluster.has_recovered(id, target_index))?;
         }
         self.members.check().map_err(violation)?;
         if self.load.has_ended() { Err(failed("go on", "a client has ended")) } else { Ok(()) }
@@ -188,10 +188,14 @@ impl TestCluster {
         indexes.max().unwrap_or(Index::ZERO)
     }
 
-    fn has_recovered(&self, id: u8, goal: Index) -> bool {
+    fn has_recovered(&self, id: u8, target_index: Index) -> bool {
         let Some(status) = self.members.get(id).status() else { return false };
         let linked = status.reachable.len() == status.members.len();
-        linked && status.leader.is_some() && status.applied >= goal && status.unknown == 0 && !status.log_incomplete
+        linked
+            && status.leader.is_some()
+            && status.applied >= target_index
+            && status.unknown == 0
+            && !status.log_incomplete
     }
 
     /// Waits until all members have the same state, after the clients have stopped; returns the hash of the state.

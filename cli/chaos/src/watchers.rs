@@ -2,7 +2,7 @@
 //!
 //! At the end they must have seen the same changes in the same order, and among them every acknowledged write once.
 
-use crate::claim_rules::Seen;
+use crate::claim_rules::WatchedChanges;
 use iosdb::exit::CommandError;
 use iosdb_client::{Change, Store, StoreError};
 use iosdb_core::{Revision, Span, Time};
@@ -15,20 +15,20 @@ use std::{
 /// The last key that is written. The clients stop when they see it.
 const END: &[u8] = b"end";
 const TIMEOUT: Span = Span::secs(60);
-/// The time limit after an abandoned run, whose cluster may not answer any more.
+/// The timeout after an abandoned run, whose cluster may not answer any more.
 const ABANDONED_TIMEOUT: Span = Span::secs(10);
 
 /// Changes with the times of their arrival.
-type Arrived = Vec<(Change, Time)>;
+type TimedChanges = Vec<(Change, Time)>;
 
 #[derive(Debug)]
 pub struct Watchers {
-    /// What each client has got, with its number, when it has seen [`END`].
-    results: Receiver<(usize, Result<Arrived, StoreError>)>,
+    /// Each client sends its number and its changes here after it has seen [`END`].
+    results: Receiver<(usize, Result<TimedChanges, StoreError>)>,
     endpoints: Vec<String>,
 }
 
-fn watch(store: &Store) -> Result<Arrived, StoreError> {
+fn watch(store: &Store) -> Result<TimedChanges, StoreError> {
     let (mut arrived, mut clock) = (Vec::new(), Clock::default());
     for change in store.watch_from("", Revision(1))? {
         arrived.push((change?, clock.now()));
@@ -58,7 +58,7 @@ impl Watchers {
 
     /// Ends the watches, and returns the changes, or the violation that they show. `kept` are the keys that were
     /// written once, and acknowledged.
-    pub fn finish(self, kept: &[String], abandoned: bool) -> Result<Seen, String> {
+    pub fn finish(self, kept: &[String], abandoned: bool) -> Result<WatchedChanges, String> {
         let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
         let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;
         store.put(END, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
@@ -76,7 +76,7 @@ impl Watchers {
         compare(&changes, kept)?;
         let first = |at: usize| times.iter().map(|times| times[at]).min().expect("there is a watch");
         let arrived = (0..changes[0].len()).map(first).collect();
-        Ok(Seen { arrived, changes: changes.into_iter().next().expect("there is a watch") })
+        Ok(WatchedChanges { arrived, changes: changes.into_iter().next().expect("there is a watch") })
     }
 }
 
@@ -86,8 +86,8 @@ fn compare(all: &[Vec<Change>], kept: &[String]) -> Result<(), String> {
         return Err(format!("a watch got revision {} after {}", pair[1].revision, pair[0].revision));
     }
     for (number, other) in all.iter().enumerate() {
-        let differ = first.iter().zip(other).find(|(one, other)| one != other);
-        if let Some((one, other)) = differ {
+        let mismatch = first.iter().zip(other).find(|(one, other)| one != other);
+        if let Some((one, other)) = mismatch {
             return Err(format!("watch 0 got {one:?}, and watch {number} {other:?} instead"));
         }
         if first.len() != other.len() {

@@ -1,5 +1,5 @@
-//! What random requests do not reach: a new store, limits plus and minus one, time, and large revisions. Each listed
-//! difference occurs here, whatever the seed is.
+//! Edge cases that random requests miss: a new store, values around each limit, TTLs, and large revisions. Each listed
+//! difference occurs here, for any seed.
 
 use super::{
     Comparison, GRANT, PUT, RANGE, TXN, all_keys,
@@ -93,13 +93,13 @@ impl Comparison {
         self.delete(&DeleteRangeRequest { key: "tie/".into(), range_end: "tie0".into(), prev_kv: true });
     }
 
-    pub fn times_of_leases(&mut self) {
+    pub fn lease_ttls(&mut self) {
         let century = 100 * 365 * 24 * 3600;
         for ttl in [i64::MIN, -1, 0, 1, 2, century, century + 1, 9_000_000_000, 9_000_000_001, i64::MAX] {
             let request = LeaseGrantRequest { ttl, id: 0 };
             let mut granted = self.call::<LeaseGrantResponse>(GRANT, &request);
             for (granted, server) in granted.iter().flatten().zip(&mut self.servers) {
-                // A short lease may be over already.
+                // A short lease may have expired already.
                 let _ =
                     server.call::<LeaseRevokeResponse>("Lease/LeaseRevoke", &[LeaseRevokeRequest { id: granted.id }]);
             }

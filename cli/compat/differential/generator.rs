@@ -1,4 +1,4 @@
-//! Random requests. Keys, values and leases are few, so that requests meet each other, and corner values are frequent.
+//! Random requests. Keys, values and leases are few, so that requests conflict, and edge values are frequent.
 
 use bytes::Bytes;
 use iosdb_gateway::messages::etcdserverpb::{
@@ -60,7 +60,7 @@ impl Generator {
         choices[self.random.random_range(0..choices.len())]
     }
 
-    /// What `draw` returns once in `count` times, and otherwise the default.
+    /// The result of `draw` with probability 1/`count`, otherwise the default.
     fn sometimes<T: Default>(&mut self, count: i64, draw: impl FnOnce(&mut Self) -> T) -> T {
         if self.one_in(count) { draw(self) } else { T::default() }
     }
@@ -151,8 +151,8 @@ impl Generator {
         self.nested(2, only_reads, &mut false)
     }
 
-    /// `has_deleted` tells whether a deletion without an end came before. A put that keeps the value or the lease of a
-    /// key that was deleted so crashes etcd.
+    /// `has_deleted` is set after an open-ended delete. etcd crashes on a put that keeps the value or lease of a key
+    /// deleted that way.
     fn nested(&mut self, depth: u32, only_reads: bool, has_deleted: &mut bool) -> TxnRequest {
         let compare = (0..self.below(3)).map(|_| self.compare()).collect();
         let mut branch = |this: &mut Self| {

@@ -74,7 +74,7 @@ macro_rules! have_headers {
 have_headers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
 have_headers!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 
-/// Keeps of cluster, member and term only whether they are set.
+/// Reduces the cluster id, member id and term to whether they are set.
 fn without_identity(header: &mut Option<ResponseHeader>) {
     if let Some(ResponseHeader { cluster_id, member_id, raft_term, .. }) = header {
         [cluster_id, member_id, raft_term].into_iter().for_each(|number| *number = (*number).min(1));
@@ -131,7 +131,7 @@ impl Comparison {
         etcd.is_ok()
     }
 
-    // ---- Calls whose answers may differ in a listed way. That part of the answer of Ios is made equal.
+    // ---- Calls with listed differences. The differing part of the answer of Ios is normalized.
 
     fn set(&mut self, key: &str, value: &str, lease: i64) {
         self.put(&PutRequest {
@@ -215,7 +215,7 @@ impl Comparison {
         }
     }
 
-    /// No events may be on their way, because etcd would lose their previous entries.
+    /// No events may be in flight, because etcd would lose their previous entries.
     fn compact(&mut self, revision: i64) {
         let request = CompactionRequest { revision, physical: true };
         if self.equal::<CompactionResponse>("KV/Compact", &request) {
@@ -352,7 +352,7 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     let idle = comparison.begin_idle_streams();
     comparison.before_the_first_compaction();
     comparison.errors_and_ties();
-    comparison.times_of_leases();
+    comparison.lease_ttls();
     for number in 1..=requests {
         comparison.random_request();
         if number % 100 == 0 {

@@ -27,11 +27,11 @@ pub struct Stream {
     controls: VecDeque<WatchResponse>,
     /// The events of each watch since the last barrier, and the number of their responses.
     events: BTreeMap<i64, (Vec<Event>, usize)>,
-    /// The revision up to which each open watch has promised that no more events come.
+    /// The revision that each open watch has reported as its progress.
     reached: BTreeMap<i64, i64>,
     /// The revision of the last answer to a request for progress.
     pub progress: i64,
-    /// Number of notices of progress for single watches.
+    /// Number of progress notifications for single watches.
     pub notices: usize,
 }
 
@@ -126,7 +126,7 @@ impl Comparison {
         self.latest_start = self.latest_start.max(start);
     }
 
-    /// The watch must have no events on their way. An unknown id gets no answer, which the next barrier checks.
+    /// The watch must have no events in flight. An unknown id gets no answer, which the next barrier checks.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
@@ -137,7 +137,7 @@ impl Comparison {
 
     /// Waits until all watches have all events, and compares those.
     pub fn barrier(&mut self) {
-        // A new revision tells the progress that is awaited from older answers.
+        // A new revision distinguishes the awaited progress response from older ones.
         self.set("barrier", "", 0);
         while self.generator.revision < self.latest_start {
             self.set("barrier", "", 0);

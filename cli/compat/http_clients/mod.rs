@@ -35,7 +35,7 @@ const WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
 #[derive(PartialEq, Debug)]
 struct Answer {
     status: u16,
-    /// Without those that belong to the connection, and the date.
+    /// The headers, except `Date` and those of the connection.
     headers: BTreeMap<String, String>,
     body: String,
 }
@@ -101,7 +101,7 @@ fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
     (cluster, if has_client_ca { vec![ca, cert, key] } else { vec![ca] })
 }
 
-/// The first one speaks HTTP/1.1 without TLS.
+/// The first client speaks HTTP/1.1 without TLS.
 fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
     let (plain, tls) = (format!("http://{}", cluster.http_address(0)), format!("https://{}", cluster.etcd_address(0)));
     let client = |program: &[&str], url: &String, version| {

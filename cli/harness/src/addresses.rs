@@ -16,7 +16,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Fixed ports on a host that the member has for itself, such as one from [`own_address`].
+    /// Fixed ports on a host dedicated to the member, such as one from [`own_address`].
     pub fn on(host: Ipv4Addr) -> Self {
         let [peer, client, http, etcd] = [7100, 7200, 7300, 7400].map(|port| (host, port).into());
         Self { peer, client, http, etcd }

@@ -3,7 +3,7 @@
 use crate::{
     addresses::{Addresses, configuration},
     error::LaunchError,
-    member::Member,
+    member::MemberProcess,
 };
 use iosdb_core::{Span, message::Role};
 use iosdb_net::clock::Clock;
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct LocalCluster {
     program: PathBuf,
     root: PathBuf,
-    members: Vec<Member>,
+    members: Vec<MemberProcess>,
 }
 
 impl LocalCluster {
@@ -41,9 +41,9 @@ impl LocalCluster {
     }
 
     /// Adds a member with the next id. This touches no file and starts no process.
-    pub fn add(&mut self, client: SocketAddr) -> &mut Member {
+    pub fn add(&mut self, client: SocketAddr) -> &mut MemberProcess {
         let id = self.ids().end;
-        self.members.push(Member::new(&self.program, &self.root, id, client));
+        self.members.push(MemberProcess::new(&self.program, &self.root, id, client));
         self.get_mut(id)
     }
 
@@ -52,7 +52,7 @@ impl LocalCluster {
         self.members.iter_mut().try_for_each(|member| member.start(&[], &[]))
     }
 
-    /// Stops all members gracefully. Fails if one has ended in another way.
+    /// Stops all members gracefully. Fails if one exited with an error.
     pub fn stop(mut self) -> Result<(), LaunchError> {
         self.members.iter_mut().try_for_each(|member| match member.stop() {
             Some(status) if !status.success() => Err(member.exit_error(status)),
@@ -60,18 +60,19 @@ impl LocalCluster {
         })
     }
 
-    /// Fails if a member has ended, and nobody has taken its exit status.
+    /// Fails if a member has exited and its exit status was not collected.
     pub fn check(&mut self) -> Result<(), LaunchError> {
-        self.members.iter_mut().try_for_each(Member::check)
+        self.members.iter_mut().try_for_each(MemberProcess::check)
     }
 
     /// If several members claim to lead, the one with the highest view.
     pub fn leader(&self) -> Option<u8> {
-        let leading = self.members.iter().filter_map(Member::status).filter(|status| status.role == Role::Leader);
+        let leading =
+            self.members.iter().filter_map(MemberProcess::status).filter(|status| status.role == Role::Leader);
         leading.max_by_key(|status| status.view).map(|status| status.node.0)
     }
 
-    /// Waits for a leader, and returns its id. Fails early if a member ends.
+    /// Waits for a leader, and returns its id. Fails early if a member exits.
     pub fn await_leader(&mut self, timeout: Span) -> Result<u8, LaunchError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
@@ -104,15 +105,15 @@ impl LocalCluster {
         0..self.members.len() as u8
     }
 
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[MemberProcess] {
         &self.members
     }
 
-    pub fn get(&self, id: u8) -> &Member {
+    pub fn get(&self, id: u8) -> &MemberProcess {
         &self.members[usize::from(id)]
     }
 
-    pub fn get_mut(&mut self, id: u8) -> &mut Member {
+    pub fn get_mut(&mut self, id: u8) -> &mut MemberProcess {
         &mut self.members[usize::from(id)]
     }
 }

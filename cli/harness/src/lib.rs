@@ -27,4 +27,4 @@ mod member;
 pub use addresses::{Addresses, configuration, own_address};
 pub use cluster::LocalCluster;
 pub use error::LaunchError;
-pub use member::{Member, describe_exit};
+pub use member::{MemberProcess, describe_exit};

@@ -17,9 +17,9 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 /// These variables set the addresses of a single member. Inherited by several members, they would collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
 
-/// Dropping it kills the process. Changes of the paths count from the next start.
+/// Dropping the value kills the process. Changed paths take effect at the next start.
 #[derive(Debug)]
-pub struct Member {
+pub struct MemberProcess {
     pub id: u8,
     pub client: SocketAddr,
     pub config: PathBuf,
@@ -32,7 +32,7 @@ pub struct Member {
     log_offset: usize,
 }
 
-impl Member {
+impl MemberProcess {
     pub(crate) fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
         let [config, data, log_file] =
             ["ios.toml", &format!("n{id}"), &format!("n{id}.log")].map(|name| root.join(name));
@@ -54,7 +54,7 @@ impl Member {
         if output.status.success() { Ok(()) } else { Err(failed(String::from_utf8_lossy(&output.stderr).trim())) }
     }
 
-    /// The command `ios serve` of this member, for callers that change it before [`Member::spawn`].
+    /// The command `ios serve` of this member, for callers that change it before [`MemberProcess::spawn`].
     pub fn serve_command(&self) -> Command {
         let mut command = self.command("serve");
         command.arg("--until-eof");
@@ -105,13 +105,13 @@ impl Member {
         LaunchError(format!("n{} has ended ({}): {}", self.id, describe_exit(status), self.last_log_line()))
     }
 
-    /// Stops the process gracefully and waits for it. `None` if it does not run.
+    /// Stops the process gracefully and waits for it. `None` if it is not running.
     pub fn stop(&mut self) -> Option<ExitStatus> {
         // Waiting closes its standard input.
         self.child.take()?.wait().ok()
     }
 
-    /// Kills the process and waits for it. `None` if it does not run.
+    /// Kills the process and waits for it. `None` if it is not running.
     pub fn kill(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.kill().ok()?;
         self.stop()
@@ -129,7 +129,7 @@ impl Member {
         String::from_utf8_lossy(whole.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
-    /// The error with which the member has ended, without the advice below it, or else the last line of its log.
+    /// The member's fatal error without the advice below it, or else the last line of its log.
     pub fn last_log_line(&self) -> String {
         let log = self.log();
         let error = log.lines().rfind(|line| line.starts_with("ios: "));
@@ -137,7 +137,7 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for MemberProcess {
     fn drop(&mut self) {
         // A paused process would not notice the end of its input.
         self.kill();

@@ -1,5 +1,5 @@
-//! The spellings of `etcdctl` and `redis-cli`. One that has a clear meaning in Ios is translated before the command
-//! line is parsed. Any other gets an error that names what Ios has in its place.
+//! The spellings of `etcdctl` and `redis-cli`. A spelling with a clear meaning in Ios is translated before the command
+//! line is parsed. Any other gets an error that names the Ios alternative.
 //!
 //! A spelling that only renames a command or an option is an alias in its definition, and is not listed here.
 
@@ -13,12 +13,12 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
-/// Patterns of commands, and the same command in Ios. The first that matches the start of a command counts.
+/// Patterns of commands, and the same command in Ios. The first pattern that matches the start of a command wins.
 ///
 /// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word but an option, and is
 /// carried over. `PREFIX*` matches a glob that stands for a prefix.
 const TRANSLATIONS: &[(&str, &str)] = &[
-    // Of etcdctl.
+    // Commands of etcdctl.
     ("endpoint status", "status"),
     ("endpoint health", "health"),
     ("snapshot save", "backup"),
@@ -27,7 +27,7 @@ const TRANSLATIONS: &[(&str, &str)] = &[
     ("lease keep-alive|keep --once", "lease refresh"),
     ("elect NAME --listen|-l", "leader NAME --watch"),
     ("elect --listen|-l", "leader --watch"),
-    // Of redis-cli.
+    // Commands of redis-cli.
     ("set KEY VALUE nx", "cas --absent KEY VALUE"),
     ("set KEY VALUE ex TIME", "put KEY VALUE --ttl TIME"),
     ("set KEY VALUE px TIME", "put KEY VALUE --ttl TIMEms"),
@@ -45,7 +45,7 @@ const TRANSLATIONS: &[(&str, &str)] = &[
     ("dbsize", "count"),
     ("ping", "health"),
     ("info", "status"),
-    // Of the interactive client.
+    // Commands of the interactive client.
     ("update", "put"),
     ("print", "ls"),
 ];
@@ -55,9 +55,10 @@ const USE_ENDPOINTS: &str = "to name a member: ios --endpoints HOST:PORT COMMAND
 const USE_LOCK: &str = "to hold a lock that expires if its holder disappears: ios lock NAME --try -- COMMAND";
 const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
 
-/// Patterns of commands that Ios lacks, and what to do instead. One counts unless a translation matches as many words.
+/// Patterns of commands that Ios lacks, and what to do instead. A translation of at least as many words takes
+/// precedence.
 const ADVICE: &[(&str, &str)] = &[
-    // Of etcdctl.
+    // Commands of etcdctl.
     ("alarm", "an alarm ends by itself with its cause. To see all problems and their remedies: ios doctor"),
     ("auth|user|role|acl", NO_USERS),
     ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
@@ -71,7 +72,7 @@ const ADVICE: &[(&str, &str)] = &[
     ("move-leader", "name the new leader as ios status prints it: ios transfer --to n2"),
     ("snapshot restore", "for each member: ios restore FILE --id ID --config ios.toml --data DIRECTORY"),
     ("snapshot|save|bgsave", "to save the state: ios backup FILE"),
-    // Of redis-cli.
+    // Commands of redis-cli.
     ("mget", "to read several keys at once: ios txn 'get A; get B'"),
     ("mset|msetnx", "to write several keys at once: ios txn 'put A 1; put B 2'"),
     ("getset|getdel", "to read a key and change it at once: ios txn 'get KEY; put KEY VALUE'"),
@@ -96,13 +97,13 @@ const ADVICE: &[(&str, &str)] = &[
     ("config get|set", "use ios config show for a file, and ios cluster show or ios cluster set for the cluster"),
     ("cluster info|nodes", "use ios status, or ios member ls"),
     ("shutdown", "a member stops cleanly on SIGTERM, for example by systemctl stop ios"),
-    // Of the program for stress tests.
+    // Commands of `ios-chaos`.
     ("chaos", "that is the program ios-chaos: cargo run --release -p iosdb-chaos -- --help"),
     ("bench abuse", "that is ios-chaos abuse: cargo run --release -p iosdb-chaos -- abuse"),
     ("bench overload", "that is ios-chaos overload: cargo run --release -p iosdb-chaos -- overload"),
 ];
 
-/// Commands, one of their options in `etcdctl`, and the same in Ios. Without one, Ios does that anyway.
+/// Commands, an `etcdctl` option, and its Ios equivalent. `None` means that the behaviour is the default in Ios.
 const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     ("put", "--ignore-lease", Some("--lease=keep")),
     // As an alias, it would be suggested for words that are only data, such as `--content`.
@@ -151,7 +152,7 @@ const ARGUMENT_ADVICE: &[(&str, &str)] = &[
     ("elect", "a candidate leads while a command runs: ios elect NAME VALUE -- COMMAND"),
 ];
 
-/// In place of the names of commands: every command.
+/// A wildcard that matches every command.
 const ANY: &str = "*";
 
 /// Whether `word` is one of `choices`, which `|` separates.
@@ -227,9 +228,9 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
         return Err(format!("-h prints the help; {USE_ENDPOINTS}"));
     }
     let words = &line[position..];
-    let translation = TRANSLATIONS.iter().find_map(|(pattern, same)| {
+    let translation = TRANSLATIONS.iter().find_map(|(pattern, replacement)| {
         let found = matches(pattern, words)?;
-        Some((pattern.split(' ').count(), same.split(' ').map(|word| fill(word, &found)).collect::<Vec<_>>()))
+        Some((pattern.split(' ').count(), replacement.split(' ').map(|word| fill(word, &found)).collect::<Vec<_>>()))
     });
     let translated = translation.as_ref().map_or(0, |(length, _)| *length);
     let is_better =
@@ -237,8 +238,8 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_better(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
-    } else if let Some((length, same)) = translation {
-        line.splice(position..position + length, same);
+    } else if let Some((length, replacement)) = translation {
+        line.splice(position..position + length, replacement);
     } else if own.is_some() {
         line[position].make_ascii_lowercase();
     }
@@ -246,7 +247,7 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     let data = line.split_off(line.iter().position(|word| word == "--").unwrap_or(line.len()));
     let option = |word: OsString| {
         let listed = OPTION_TRANSLATIONS.iter().find(|(of, option, _)| applies_to(command, of) && word == *option);
-        listed.map_or(Some(word), |(_, _, same)| same.map(OsString::from))
+        listed.map_or(Some(word), |(_, _, replacement)| replacement.map(OsString::from))
     };
     Ok(line.into_iter().filter_map(option).chain(data).collect())
 }
@@ -260,11 +261,11 @@ pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error
     };
     let advice = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) if option.starts_with('-') => {
-            let is_it = |of, options| applies_to(command, of) && is_among(option.as_bytes(), options);
-            let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(of, options, _)| is_it(of, options)) else {
+            let applies = |of, options| applies_to(command, of) && is_among(option.as_bytes(), options);
+            let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(of, options, _)| applies(of, options)) else {
                 return error;
             };
-            // It is no typing error, so guesses would mislead.
+            // The option is not a typo, so spelling suggestions would mislead.
             tips.clear();
             error.remove(ContextKind::SuggestedArg);
             Some(advice)

@@ -23,7 +23,7 @@ fn parse(line: &str) -> Result<Arguments, String> {
 }
 
 #[test]
-fn a_mistyped_option_is_not_taken_for_a_key_or_value() {
+fn mistyped_option_is_not_parsed_as_data() {
     for (line, advice) in [
         ("ios put --endpoint 127.0.0.1:1", "'--endpoints'"),
         ("ios put key --content", "'-- --content'"),
@@ -76,7 +76,7 @@ fn every_duration_and_size_takes_units() {
 }
 
 #[test]
-fn a_member_is_accepted_by_the_name_that_ios_prints() {
+fn member_ids_accept_the_n_prefix() {
     for line in [
         "ios transfer --to n3",
         "ios init --id n3",
@@ -146,7 +146,7 @@ fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
 }
 
 #[test]
-fn what_ios_lacks_is_refused_with_its_own_spelling() {
+fn unsupported_commands_suggest_the_ios_equivalent() {
     for (line, advice) in [
         ("alarm list", "ios doctor"),
         ("user add root", "no users"),
@@ -188,7 +188,7 @@ fn assert_same(line: &str, other: &str) {
 }
 
 #[test]
-fn the_last_output_format_counts_and_is_refused_where_there_is_none() {
+fn last_output_format_wins_and_unsupported_formats_are_refused() {
     let format = |line| parse(line).map(|arguments| arguments.global.output);
     for (line, expected) in [
         ("ios --json config show -o simple", Some(Format::Simple)),
@@ -214,14 +214,14 @@ fn the_last_output_format_counts_and_is_refused_where_there_is_none() {
 
 #[test]
 fn a_variable_whose_name_is_misspelt_is_refused() {
-    let says = |name: &str| {
+    let error_for = |name: &str| {
         let line = ["ios", "count"].map(OsString::from);
         Arguments::parse_from(&line, &[name.to_owned()]).err().map(|error| error.to_string())
     };
-    let said = says("IOS_ENDPOINT").unwrap();
-    assert!(said.contains("unknown environment variable IOS_ENDPOINT; did you mean IOS_ENDPOINTS?"), "{said}");
+    let error = error_for("IOS_ENDPOINT").unwrap();
+    assert!(error.contains("unknown environment variable IOS_ENDPOINT; did you mean IOS_ENDPOINTS?"), "{error}");
     // Kubernetes sets such variables for a service called `ios`, and so do our own deployments.
     for name in ["IOS_ENDPOINTS", "IOS_NODE_MAX_BATCH", "IOS_SERVICE_HOST", "IOS_PORT", "IOS_PORT_8080_TCP", "IOS_ID"] {
-        assert_eq!(says(name), None, "{name}");
+        assert_eq!(error_for(name), None, "{name}");
     }
 }

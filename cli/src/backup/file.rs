@@ -23,10 +23,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes that are read at once.
-const PIECE: usize = 1 << 18;
+/// The size of one read, in bytes.
+const CHUNK_BYTES: usize = 1 << 18;
 /// Length of a date in the name of a file, such as `20261222T134006Z`.
-const DATE: usize = 16;
+const DATE_LENGTH: usize = 16;
 
 /// Writes a backup of a state that is not in a member's snapshot. `origin` is the cluster and one of its members.
 pub fn write(
@@ -41,7 +41,7 @@ pub fn write(
     writer.write(&first)?;
     let mut snapshotter = Snapshotter::begin(state, history);
     while !snapshotter.is_over() {
-        if let Some(bytes) = snapshotter.block(state, PIECE, |block| encoder.block(block)) {
+        if let Some(bytes) = snapshotter.block(state, CHUNK_BYTES, |block| encoder.block(block)) {
             writer.write(&bytes.expect("our own snapshot is valid"))?;
         }
     }
@@ -49,13 +49,13 @@ pub fn write(
     writer.finish().map(|_| head)
 }
 
-pub(super) fn failed(doing: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
-    let doing = format!("{doing} {}", path.display());
-    move |error| CommandError::system(&doing, error)
+pub(super) fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> CommandError {
+    let action = format!("{action} {}", path.display());
+    move |error| CommandError::system(&action, error)
 }
 
 /// Reads the first line of a backup. `None` if the file is not a backup.
-pub(super) fn head_of(path: &Path) -> Option<Head> {
+pub(super) fn read_head(path: &Path) -> Option<Head> {
     let mut line = Vec::new();
     BufReader::new(File::open(path).ok()?).take(HEAD_MAX as u64).read_until(b'\n', &mut line).ok()?;
     Head::parse(&line)
@@ -78,16 +78,16 @@ fn name_parts(path: &Path) -> (String, String) {
 }
 
 /// Whether this is the name of a backup in the series of `path`.
-pub(super) fn is_of_series(path: &Path, name: &str) -> bool {
+pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
     let (stem, end) = name_parts(path);
     let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&end));
     date.is_some_and(|date| {
-        let is_date = |(place, letter): (usize, char)| match place {
+        let is_date = |(position, letter): (usize, char)| match position {
             8 => letter == 'T',
             15 => letter == 'Z',
             _ => letter.is_ascii_digit(),
         };
-        date.len() == DATE && date.chars().enumerate().all(is_date)
+        date.len() == DATE_LENGTH && date.chars().enumerate().all(is_date)
     })
 }
 
@@ -100,7 +100,7 @@ pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Com
     let mut names: Vec<String> = entries
         .into_iter()
         .filter_map(|entry| entry.file_name().into_string().ok())
-        .filter(|n| is_of_series(path, n))
+        .filter(|n| is_in_series(path, n))
         .collect();
     names.sort_unstable();
     let end = names.partition_point(|name| Some(name.as_ref()) <= written.file_name());
@@ -116,7 +116,7 @@ pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Com
 
 // ---- Reading.
 
-/// A whole and undamaged backup.
+/// A complete backup with a valid checksum.
 pub struct Backup {
     pub head: Head,
     /// Length of the file.
@@ -126,12 +126,12 @@ pub struct Backup {
     pub configuration: ConfigurationDraft,
 }
 
-/// What the store in a backup holds. Leases that were over do not count, nor do their keys.
+/// What the store in a backup holds. Expired leases and their keys are excluded.
 #[derive(Default)]
 pub struct Contents {
     pub keys: usize,
     pub leases: usize,
-    /// Those of the keys that have a lease.
+    /// The number of keys that are attached to a lease.
     pub leased_keys: usize,
 }
 
@@ -147,11 +147,11 @@ impl Contents {
 
 /// Opens a backup, or standard input for `-`.
 fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
-    let wrong = |why: &str| Err(CommandError::new(Exit::Usage, why));
+    let invalid = |why: &str| Err(CommandError::new(Exit::Usage, why));
     match path.as_os_str() == "-" {
-        true if io::stdin().is_terminal() => wrong("standard input is a terminal. Name a backup, or pipe one in"),
+        true if io::stdin().is_terminal() => invalid("standard input is a terminal. Name a backup, or pipe one in"),
         true => Ok(Box::new(io::stdin())),
-        false if path.is_dir() => wrong(&format!("{} is a directory. Name the file of a backup", path.display())),
+        false if path.is_dir() => invalid(&format!("{} is a directory. Name the file of a backup", path.display())),
         false => Ok(Box::new(File::open(path).map_err(failed("read", path))?)),
     }
 }
@@ -159,19 +159,19 @@ fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
 /// Reads a backup once, and restores its state in memory for a cluster with this configuration.
 pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, CommandError> {
     let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
-    let wrong = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
-    let cut_off = || wrong("is cut off: its end is missing");
-    let damaged = || wrong("is damaged: its content does not fit its checksum");
+    let invalid = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
+    let truncated = || invalid("is cut off: its end is missing");
+    let damaged = || invalid("is damaged: its content does not fit its checksum");
     let unreadable = |error: io::Error| match error.kind() {
-        ErrorKind::UnexpectedEof => cut_off(),
+        ErrorKind::UnexpectedEof => truncated(),
         _ => CommandError::system(&format!("read {name}"), error),
     };
-    let mut input = BufReader::with_capacity(PIECE, open(path)?);
+    let mut input = BufReader::with_capacity(CHUNK_BYTES, open(path)?);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
     let Some(head) = Head::parse(&line) else {
         let is_export = String::from_utf8_lossy(&line).contains(export::FORMAT);
-        return Err(wrong(match is_export {
+        return Err(invalid(match is_export {
             true => "is an export. Write its keys into a running cluster with `ios import`",
             false => "is not a backup, or its beginning is damaged",
         }));
@@ -181,7 +181,7 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
     let mut service = Store::default();
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
-    let (mut bytes, mut piece) = (0, vec![0; PIECE]);
+    let (mut bytes, mut chunk) = (0, vec![0; CHUNK_BYTES]);
     loop {
         let mut length = [0; 4];
         input.read_exact(&mut length).map_err(unreadable)?;
@@ -193,17 +193,17 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
         }
         restorer.take(&length).map_err(|_| damaged())?;
         while left > 0 {
-            let piece = &mut piece[..left.min(PIECE)];
-            input.read_exact(piece).map_err(unreadable)?;
-            checksum.add(piece);
-            restorer.take(piece).map_err(|_| damaged())?;
-            left -= piece.len();
+            let chunk = &mut chunk[..left.min(CHUNK_BYTES)];
+            input.read_exact(chunk).map_err(unreadable)?;
+            checksum.add(chunk);
+            restorer.take(chunk).map_err(|_| damaged())?;
+            left -= chunk.len();
         }
     }
     let (expected, mut end) = (checksum.end(), Vec::new());
     input.take(expected.len() as u64 + 1).read_to_end(&mut end).map_err(unreadable)?;
     if end.len() < expected.len() {
-        return Err(cut_off());
+        return Err(truncated());
     }
     let configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
     let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;

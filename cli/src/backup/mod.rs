@@ -1,8 +1,9 @@
 //! `ios backup` copies the state of a running cluster to a file, `ios restore` bootstraps a new cluster from it.
 //!
 //! A backup holds every write that was acknowledged before the command began: the command reads the current revision as
-//! any linearizable read does, then asks a member that has reached it for a snapshot. It prefers followers, because the
-//! leader has more to do. If the member fails meanwhile, another one takes its place, unless it is a stream.
+//! any linearizable read does, then asks a member that has reached it for a snapshot. It prefers followers, to keep
+//! load off the leader. If the member fails during the copy, the command retries with another member, unless the target
+//! is a stream.
 
 pub mod arguments;
 pub mod file;
@@ -15,7 +16,7 @@ pub use restore::restore;
 use crate::{
     connection::{Connection, endpoints},
     exit::{CommandError, Exit},
-    members::{self, Member},
+    members::{self, PolledMember},
     options::{Format, Global},
     output::{data, line, notice},
     temporary,
@@ -38,14 +39,14 @@ use snapshot_copy::SnapshotCopy;
 use std::{cmp::Reverse, io, path::Path, thread, time::Duration};
 use target::{Target, Writer, remove_abandoned};
 
-/// Pause before the members are asked again.
-const RETRY_AFTER: Span = Span::millis(100);
-/// Longest rest after a block. A member keeps its snapshot only for a client that goes on reading it.
-const REST_MAX: Span = Span::millis(50);
-/// A series goes on this long after a backup has failed, or after its usual time if that is shorter.
-const FAILED_RETRY_AFTER: Span = Span::secs(60);
+/// Delay before the members are queried again.
+const RETRY_DELAY: Span = Span::millis(100);
+/// Maximum throttling delay after a block. A member retains its snapshot only while the client keeps reading.
+const THROTTLE_MAX: Span = Span::millis(50);
+/// Retry delay after a failed backup in a series, capped by the interval of the series.
+const SERIES_RETRY_DELAY: Span = Span::secs(60);
 /// The command gives up after this many failed copies.
-const BROKEN_MAX: usize = 6;
+const FAILED_COPIES_MAX: usize = 6;
 
 pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     if let Some(BackupCommand::Inspect { file }) = &arguments.command {
@@ -53,23 +54,23 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     }
     let path = arguments.file.as_deref().expect("there is a file or a subcommand");
     let Some(every) = arguments.every else {
-        take(global, arguments, path)?;
+        take_backup(global, arguments, path)?;
         return Ok(Exit::Ok);
     };
     temporary::survive_reloads()?;
     loop {
         let mut clock = Clock::default();
-        let begun = clock.now();
-        let pause = match take(global, arguments, path) {
+        let started = clock.now();
+        let pause = match take_backup(global, arguments, path) {
             Ok(()) => every,
-            Err(failure) if failure.exit == Exit::Usage => return Err(failure),
-            Err(failure) => {
-                let pause = every.min(FAILED_RETRY_AFTER);
-                notice(format_args!("ios: {failure}. The next attempt is in {pause}"));
+            Err(error) if error.exit == Exit::Usage => return Err(error),
+            Err(error) => {
+                let pause = every.min(SERIES_RETRY_DELAY);
+                notice(format_args!("ios: {error}. The next attempt is in {pause}"));
                 pause
             }
         };
-        wait((begun + pause).since(clock.now()));
+        wait((started + pause).since(clock.now()));
     }
 }
 
@@ -79,7 +80,7 @@ fn wait(length: Span) {
 }
 
 /// Takes one backup, and prints its file, revision, member and size.
-fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandError> {
+fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandError> {
     let is_series = arguments.every.is_some() || arguments.keep.is_some();
     let series = path;
     let path = &if is_series { dated(series, &utc(unix_ns())) } else { path.to_owned() };
@@ -109,28 +110,28 @@ fn take(global: &Global, arguments: &Backup, path: &Path) -> Result<(), CommandE
     })
 }
 
-/// A member that can give a snapshot.
+/// A member that can provide a snapshot.
 struct Source {
     endpoint: String,
     status: Status,
 }
 
 /// Why a copy has ended early.
-enum Broken {
-    /// Another member may do better.
+enum CopyError {
+    /// The source member failed, so the copy can be retried with another one.
     Member(io::Error),
     File(CommandError),
 }
 
-impl From<io::Error> for Broken {
+impl From<io::Error> for CopyError {
     fn from(error: io::Error) -> Self {
         Self::Member(error)
     }
 }
 
-impl From<CommandError> for Broken {
-    fn from(failure: CommandError) -> Self {
-        Self::File(failure)
+impl From<CommandError> for CopyError {
+    fn from(error: CommandError) -> Self {
+        Self::File(error)
     }
 }
 
@@ -144,43 +145,43 @@ fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64),
     let mut writer = Some(Writer::open(target)?);
     let mut clock = Clock::default();
     let deadline = clock.now() + global.timeout;
-    let mut troubles: Vec<String> = Vec::new();
+    let mut errors: Vec<String> = Vec::new();
     loop {
         for source in sources(global, cluster, revision)? {
             match copy_from(cluster, &source, (target, &mut writer), global.timeout) {
                 Ok(copied) => return Ok(copied),
-                Err(Broken::File(failure)) => return Err(failure),
-                Err(Broken::Member(error)) => {
-                    troubles.push(format!("{} at {}: {error}", source.status.node, source.endpoint));
+                Err(CopyError::File(error)) => return Err(error),
+                Err(CopyError::Member(error)) => {
+                    errors.push(format!("{} at {}: {error}", source.status.node, source.endpoint));
                 }
             }
         }
-        if troubles.len() >= BROKEN_MAX || clock.now() >= deadline {
-            troubles.dedup();
-            return Err(unreachable(match troubles.is_empty() {
+        if errors.len() >= FAILED_COPIES_MAX || clock.now() >= deadline {
+            errors.dedup();
+            return Err(unreachable(match errors.is_empty() {
                 true => format!("no member that answers has reached revision {revision}"),
-                false => troubles.join("; "),
+                false => errors.join("; "),
             }));
         }
-        wait(RETRY_AFTER);
+        wait(RETRY_DELAY);
     }
 }
 
 /// The revision of a linearizable read.
 fn current_revision(global: &Global) -> Result<Revision, CommandError> {
-    let nothing = encode_list(&[Transaction::default().operation()]);
+    let empty_request = encode_list(&[Transaction::default().operation()]);
     let mut connection = Connection::open(global)?;
-    let answer = connection.ask(Access::Read, nothing.into()).map_err(|mut failure| {
-        failure.message += ". With --stale, a backup takes what one member has";
-        failure
+    let answer = connection.ask(Access::Read, empty_request.into()).map_err(|mut error| {
+        error.message += ". With --stale, a backup takes what one member has";
+        error
     })?;
     connection.close();
     Ok(answer.revision)
 }
 
-/// The members that have reached a revision: followers before the leader, then those that have executed most.
+/// The members that have reached a revision: followers before the leader, then by highest applied index.
 fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
-    let source = |Member { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
+    let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
     let mut sources: Vec<Source> = members::ask_all(global)?.into_iter().filter_map(source).collect();
     sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
     sources.sort_by_key(|source| (source.status.role == Role::Leader, Reverse(source.status.applied)));
@@ -193,34 +194,34 @@ fn copy_from(
     source: &Source,
     (target, unused): (&Target, &mut Option<Writer>),
     timeout: Span,
-) -> Result<(Head, u64), Broken> {
+) -> Result<(Head, u64), CopyError> {
     let copy = SnapshotCopy::begin(cluster, source.endpoint.as_str(), source.status.applied, timeout)?;
     let snapshot = copy.snapshot();
     let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
     let writer = unused.take().map_or_else(|| Writer::open(target), Ok)?;
     match write(copy, &head, writer) {
         Ok(bytes) => Ok((head, bytes)),
-        // A stream cannot begin again.
-        Err(Broken::Member(error)) if !matches!(target, Target::File(_)) => {
+        // A stream cannot be rewound for a retry.
+        Err(CopyError::Member(error)) if !matches!(target, Target::File(_)) => {
             let (node, endpoint) = (source.status.node, &source.endpoint);
             let message = format!("the backup is cut off: {node} at {endpoint}: {error}. Run the command again");
             Err(CommandError::new(Exit::Unreachable, message).into())
         }
-        Err(broken) => Err(broken),
+        Err(error) => Err(error),
     }
 }
 
-fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, Broken> {
+fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, CopyError> {
     let invalid = |_| io::Error::other("what it sent is not a snapshot");
     let (mut encoder, first) = Encoder::begin(head);
     writer.write(&first)?;
     let mut clock = Clock::default();
-    let mut begun = clock.now();
+    let mut started = clock.now();
     while let Some(block) = copy.next_block()? {
         writer.write(&encoder.block(&block).map_err(invalid)?)?;
-        // Half of the time is left to the member's other clients.
-        wait(clock.now().since(begun).min(REST_MAX));
-        begun = clock.now();
+        // Throttles the copy to a duty cycle of 50 %, for the sake of the member's other clients.
+        wait(clock.now().since(started).min(THROTTLE_MAX));
+        started = clock.now();
     }
     writer.write(&encoder.finish().map_err(invalid)?)?;
     Ok(writer.finish()?)
@@ -228,8 +229,8 @@ fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64,
 
 /// Checks a backup, and shows what it holds.
 fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
-    let any = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
-    let file::Backup { head, bytes, state, configuration } = file::read(path, &any)?;
+    let default_configuration = Configuration::new(ConfigurationDraft::default()).expect("the defaults are valid");
+    let file::Backup { head, bytes, state, configuration } = file::read(path, &default_configuration)?;
     let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
     let Head { cluster, member, time, revision, index, .. } = &head;

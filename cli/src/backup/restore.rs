@@ -49,11 +49,11 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let kept = if arguments.drop_leases { keys - leased_keys } else { keys };
     notice(format_args!("restored {id} of a new cluster with {kept} keys, as of revision {}", head.revision));
     if leases > 0 {
-        let fate = match choice {
+        let lease_handling = match choice {
             RestoredLeases::Keep => "stay under new ids, and their time starts again; --drop-leases leaves them out",
             RestoredLeases::Drop => "are left out",
         };
-        notice(format_args!("{leases} leases with {leased_keys} keys {fate}"));
+        notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
     }
     let now = utc(unix_ns());
     if let Some(warning) = iosdb_server::clock_warning(origin) {

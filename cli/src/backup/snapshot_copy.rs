@@ -10,14 +10,14 @@ use iosdb_core::{
 use iosdb_net::names::Address;
 use std::{io, thread, time::Duration};
 
-/// Pause before a member is asked again that is still taking its snapshot, or is busy.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Polling interval while a member is still taking its snapshot, or is overloaded.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A snapshot of which some blocks have arrived.
 #[derive(Debug)]
 pub struct SnapshotCopy {
     connection: DirectConnection,
-    /// The longest time without progress.
+    /// The timeout, which restarts on any progress.
     timeout: Span,
     snapshot: DurableSnapshot,
     /// Number of blocks that have arrived, and the checksum over them.
@@ -54,7 +54,7 @@ impl SnapshotCopy {
         &self.snapshot
     }
 
-    /// The next block, or `None` after the last one. The copy is whole only then.
+    /// The next block, or `None` after the last one. Only `None` confirms that the copy is complete.
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
         let seal = self.snapshot.seal;
         if self.next == seal.blocks() {
@@ -85,7 +85,7 @@ fn pause(connection: &mut DirectConnection, why: &str) -> io::Result<()> {
     if connection.has_timed_out() {
         return Err(io::Error::new(io::ErrorKind::TimedOut, why));
     }
-    thread::sleep(PAUSE);
+    thread::sleep(POLL_INTERVAL);
     Ok(())
 }
 

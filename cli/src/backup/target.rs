@@ -1,6 +1,6 @@
-//! Where a backup is written: to a file, which has another name until it is complete, or to a stream.
+//! The target of a backup: a stream, or a file that has a temporary name until it is complete.
 
-use super::file::{failed, head_of, is_of_series};
+use super::file::{failed, is_in_series, read_head};
 use crate::{
     exit::{CommandError, Exit},
     output::{data, notice},
@@ -17,9 +17,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes that are written between two syncs. One sync of the whole file would hold up those of a member on this disk.
-const STRETCH: u64 = 8 << 20;
-/// As many as Linux follows.
+/// Bytes that are written between two syncs. A single sync of the whole file would stall the syncs of a member on the
+/// same disk.
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
+/// The limit of Linux for a chain of symbolic links.
 const LINKS_MAX: usize = 40;
 
 pub enum Target {
@@ -31,9 +32,9 @@ pub enum Target {
 }
 
 impl Target {
-    /// Refuses what a backup must not replace.
+    /// Classifies a path. Fails if a backup must not overwrite it.
     pub fn of(path: &Path) -> Result<Self, CommandError> {
-        let wrong = |why: String| Err(CommandError::new(Exit::Usage, format!("{} {why}", path.display())));
+        let invalid = |why: String| Err(CommandError::new(Exit::Usage, format!("{} {why}", path.display())));
         let found = fs::metadata(path).ok();
         if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
             return if io::stdout().is_terminal() { Err(terminal_error(path)) } else { Ok(Self::Stdout) };
@@ -41,20 +42,20 @@ impl Target {
         let names_directory = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match found {
             found if names_directory || found.as_ref().is_some_and(Metadata::is_dir) => {
-                wrong(format!("is a directory. Name a file in it, such as {}", path.join("ios.backup").display()))
+                invalid(format!("is a directory. Name a file in it, such as {}", path.join("ios.backup").display()))
             }
             Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
                 Ok(Self::Stream(path.to_owned()))
             }
             // An empty file may come from `mktemp`.
-            Some(found) if !found.is_file() || found.len() > 0 && head_of(path).is_none() => {
-                wrong("exists and is not a backup. Choose another name".to_owned())
+            Some(found) if !found.is_file() || found.len() > 0 && read_head(path).is_none() => {
+                invalid("exists and is not a backup. Choose another name".to_owned())
             }
             _ => {
                 let follow = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
                 let last = std::iter::successors(Some(path.to_owned()), follow).take(LINKS_MAX).last();
                 let last = last.filter(|last| !last.is_symlink());
-                last.map_or_else(|| wrong("is a loop of symbolic links".to_owned()), |last| Ok(Self::File(last)))
+                last.map_or_else(|| invalid("is a loop of symbolic links".to_owned()), |last| Ok(Self::File(last)))
             }
         }
     }
@@ -115,7 +116,7 @@ impl Writer {
                 name.push(format!(".{}.part", std::process::id()));
                 let create = |part: &Path| File::options().write(true).create_new(true).mode(0o600).open(part);
                 let (unfinished, file) = Temporary::create(name.into(), create).map_err(failed("make", path))?;
-                // Where locks do not work, `remove_abandoned` gets none either, and removes nothing.
+                // On a file system without locks, `remove_abandoned` cannot lock the file either, and removes nothing.
                 if let Err(error) = flock(&file, FlockOperation::NonBlockingLockExclusive) {
                     tracing::debug!(%error, "the unfinished backup is not locked");
                 }
@@ -129,9 +130,9 @@ impl Writer {
         self.file.write_all(bytes).map_err(failed("write", &self.path))?;
         let before = self.written;
         self.written += bytes.len() as u64;
-        if self.unfinished.is_some() && before / STRETCH < self.written / STRETCH {
+        if self.unfinished.is_some() && before / SYNC_INTERVAL_BYTES < self.written / SYNC_INTERVAL_BYTES {
             self.file.sync_data().map_err(failed("write", &self.path))?;
-            // Nobody reads the file soon, so it need not take the page cache from others.
+            // The file is not read soon, so it should not occupy the page cache.
             #[cfg(target_os = "linux")]
             if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
                 tracing::debug!(%error, "the backup stays in the page cache");
@@ -140,7 +141,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives a file its name when all of it is durable. Returns the length of the backup.
+    /// Syncs a file and renames it to its final name. Returns the length of the backup.
     pub fn finish(self) -> Result<u64, CommandError> {
         // Standard output may be a plain file too.
         if self.file.metadata().is_ok_and(|file| file.is_file()) {
@@ -160,10 +161,10 @@ impl Writer {
 pub fn remove_abandoned(path: &Path) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {
-            pid.parse::<u32>().is_ok() && (path.file_name() == Some(name.as_ref()) || is_of_series(path, name))
+            pid.parse::<u32>().is_ok() && (path.file_name() == Some(name.as_ref()) || is_in_series(path, name))
         })
     };
-    // If the directory cannot be read, writing the backup tells why.
+    // If the directory cannot be read, writing the backup reports the error.
     for entry in fs::read_dir(directory_of(path)).into_iter().flatten().flatten() {
         if is_unfinished(&entry.file_name().to_string_lossy())
             && entry.file_type().is_ok_and(|kind| kind.is_file())
@@ -182,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_is_no_backup_is_not_replaced_and_an_unfinished_one_leaves_nothing() {
+    fn foreign_file_is_not_overwritten_and_partial_backup_is_removed() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("thesis.tex");
         fs::write(&path, b"precious").unwrap();

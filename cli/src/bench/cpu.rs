@@ -1,4 +1,4 @@
-//! Processor time of the load generator, and of the servers if they run on this machine.
+//! CPU time of the load generator, and of the servers if they run on this machine.
 //!
 //! Server processes are found by their listen addresses: `/proc/net/tcp` has the socket of an address, and
 //! `/proc/PID/fd` the sockets of a process. Without `/proc`, or without permission to read it, the time of the servers
@@ -9,7 +9,7 @@ use iosdb_core::{
     ClusterId, Span,
     message::{Body, ClientRequest, ClientResponse},
 };
-use iosdb_harness::{LocalCluster, Member};
+use iosdb_harness::{LocalCluster, MemberProcess};
 use iosdb_net::{clock::thread_processor_time, names::Address};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,8 +18,8 @@ use std::{
     time::Duration,
 };
 
-/// Time limit for asking a member for the addresses of the others.
-const ASK_WITHIN: Span = Span::millis(500);
+/// Timeout for asking a member for the addresses of the others.
+const QUERY_TIMEOUT: Span = Span::millis(500);
 /// One tick of `/proc/PID/stat`: 10 ms on all common architectures.
 const TICK: Span = Span::millis(10);
 
@@ -34,9 +34,9 @@ pub struct Servers {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CpuTime {
-    /// Of the load generator's thread.
+    /// CPU time of the load generator's thread.
     pub client: Span,
-    /// Of all servers; `None` if not known.
+    /// CPU time of all servers; `None` if unknown.
     pub servers: Option<Span>,
 }
 
@@ -52,17 +52,17 @@ impl Servers {
     /// Finds the processes on this machine that serve `endpoints` or are other members of the same cluster.
     pub fn find(endpoints: &[String]) -> Self {
         let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| look_up(text)).collect();
-        let cluster = find_cluster(endpoints, ASK_WITHIN.times(endpoints.len() as u64)).ok();
+        let cluster = find_cluster(endpoints, QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
         let members = cluster.and_then(|cluster| addresses.iter().find_map(|address| members(cluster, *address)));
         if let Some(members) = members {
             addresses = members;
         }
         let listening = listening();
         let holder = |address: &SocketAddr| {
-            let here = TcpListener::bind((address.ip(), 0)).is_ok();
+            let is_local = TcpListener::bind((address.ip(), 0)).is_ok();
             let anywhere = [address.ip(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
             let sockets = anywhere.iter().filter_map(|ip| listening.get(&SocketAddr::new(*ip, address.port())));
-            here.then(|| sockets.copied().collect::<Vec<u64>>())
+            is_local.then(|| sockets.copied().collect::<Vec<u64>>())
         };
         let sockets: Vec<Vec<u64>> = addresses.iter().filter_map(holder).filter(|held| !held.is_empty()).collect();
         let holders = holders(&sockets.concat().into_iter().collect());
@@ -71,7 +71,7 @@ impl Servers {
     }
 
     pub fn of(cluster: &LocalCluster) -> Self {
-        let pids = cluster.members().iter().filter_map(Member::pid);
+        let pids = cluster.members().iter().filter_map(MemberProcess::pid);
         let pids: BTreeSet<u32> = pids.map(|pid| pid.as_raw_pid().unsigned_abs()).collect();
         Self { found: pids.len(), members: cluster.members().len(), pids }
     }
@@ -88,13 +88,15 @@ impl Servers {
 
 /// Resolves an endpoint.
 fn look_up(endpoint: &str) -> Option<SocketAddr> {
-    Address::from(endpoint).find(Duration::from_nanos(ASK_WITHIN.0)).ok()?.into_iter().next()
+    Address::from(endpoint).find(Duration::from_nanos(QUERY_TIMEOUT.0)).ok()?.into_iter().next()
 }
 
 /// Asks the member at `address` for the client addresses of all members. `None` if it belongs to another cluster.
 fn members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAddr>> {
-    match ask(address, &ClientRequest::new(0, Body::Members), ASK_WITHIN).ok()? {
-        ClientResponse::Members { cluster: Some(its), members, .. } if its.id == cluster && !members.is_empty() => {
+    match ask(address, &ClientRequest::new(0, Body::Members), QUERY_TIMEOUT).ok()? {
+        ClientResponse::Members { cluster: Some(remote), members, .. }
+            if remote.id == cluster && !members.is_empty() =>
+        {
             members.values().map(|text| look_up(text)).collect()
         }
         _ => None,

@@ -36,8 +36,8 @@ impl CsvFiles {
     }
 
     /// Appends a successful request to `latency.csv`. `number` counts the requests of a run from 1.
-    pub fn request(&mut self, begun_unix_ns: u64, number: u64, took: Span, tries: u32, read: bool) -> io::Result<()> {
-        writeln!(self.latency, "{begun_unix_ns},{number},{},{tries},{read}", took.0)
+    pub fn request(&mut self, start_unix_ns: u64, number: u64, took: Span, tries: u32, read: bool) -> io::Result<()> {
+        writeln!(self.latency, "{start_unix_ns},{number},{},{tries},{read}", took.0)
     }
 
     /// Appends a run to `results.csv`.

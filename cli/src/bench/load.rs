@@ -22,7 +22,7 @@ use bytes::Bytes;
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
     Span, Time,
-    client::{Ask, ClientOptions, OperationId, Outcome},
+    client::{ClientOptions, ExecutionMode, OperationId, Outcome},
     message::ReadMode,
 };
 use iosdb_net::clock::unix_ns;
@@ -30,7 +30,7 @@ use std::collections::VecDeque;
 
 /// Clients per session. A session allows twice as many writes in flight, so that a late one does not block the others.
 const CLIENTS_PER_SESSION: u32 = 32;
-/// Time limit for closing the sessions at the end.
+/// Timeout for closing the sessions at the end.
 const CLOSE_TIMEOUT: Span = Span::millis(500);
 /// Time between two updates of the progress bar.
 const PROGRESS_INTERVAL: Span = Span::millis(100);
@@ -45,7 +45,7 @@ pub struct Plan {
     pub rate: Option<u64>,
     pub warm_up: Span,
     pub read: ReadMode,
-    /// The time limit of each request.
+    /// The timeout of each request.
     pub timeout: Span,
     /// The addresses of the members for clients.
     pub endpoints: Vec<String>,
@@ -87,16 +87,16 @@ fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, Comma
     let mut driver = driver(plan)?;
     let keys = plan.workload.keys;
     match plan.workload.reads {
-        0 => run_requests(plan, &mut driver, sessions, |number| (Ask::Write, requests.put(number % keys)))?,
+        0 => run_requests(plan, &mut driver, sessions, |number| (ExecutionMode::Write, requests.put(number % keys)))?,
         100 => {
-            run_requests(plan, &mut driver, keys, |number| (Ask::Write, requests.put(number)))?;
+            run_requests(plan, &mut driver, keys, |number| (ExecutionMode::Write, requests.put(number)))?;
             close_sessions(driver);
             driver = self::driver(plan)?;
-            run_requests(plan, &mut driver, sessions, |_| (Ask::Read(plan.read), requests.next_request().1))?;
+            run_requests(plan, &mut driver, sessions, |_| (ExecutionMode::Read(plan.read), requests.next_request().1))?;
         }
         _ => {
             let puts = keys.max(sessions);
-            run_requests(plan, &mut driver, puts, |number| (Ask::Write, requests.put(number % keys)))?;
+            run_requests(plan, &mut driver, puts, |number| (ExecutionMode::Write, requests.put(number % keys)))?;
         }
     }
     Ok(driver)
@@ -121,31 +121,31 @@ fn run_requests(
     plan: &Plan,
     driver: &mut Driver,
     count: u64,
-    mut request: impl FnMut(u64) -> (Ask, Bytes),
+    mut request: impl FnMut(u64) -> (ExecutionMode, Bytes),
 ) -> Result<(), CommandError> {
-    let at_once = u64::from(plan.sessions().0 * CLIENTS_PER_SESSION);
+    let concurrency = u64::from(plan.sessions().0 * CLIENTS_PER_SESSION);
     let (mut submitted, mut ended) = (0, 0);
     while ended < count {
-        while submitted < count && submitted - ended < at_once {
+        while submitted < count && submitted - ended < concurrency {
             let deadline = driver.now() + plan.timeout;
-            let (ask, payload) = request(submitted);
-            driver.submit(ask, payload, deadline);
+            let (execution_mode, payload) = request(submitted);
+            driver.submit(execution_mode, payload, deadline);
             submitted += 1;
         }
         driver.turn(None).map_err(poll_failed)?;
-        let failure = driver.completions().fold(None, |failure, completion| {
+        let last_error = driver.completions().fold(None, |last_error, completion| {
             ended += 1;
             match completion.outcome {
-                Outcome::Done { .. } => failure,
+                Outcome::Done { .. } => last_error,
                 Outcome::NotDone { why } => Some(CommandError::not_done(&why)),
                 Outcome::Unknown { why } => Some(CommandError::unknown(&why)),
             }
         });
-        if let Some(mut failure) = failure {
+        if let Some(mut last_error) = last_error {
             for (address, error) in driver.connection_errors() {
-                failure.message.push_str(&format!("; {address}: {error}"));
+                last_error.message.push_str(&format!("; {address}: {error}"));
             }
-            return Err(failure);
+            return Err(last_error);
         }
     }
     Ok(())
@@ -160,7 +160,7 @@ struct Generator<'a> {
     schedule: Schedule,
     pending: PendingRequests,
     phase: Phase,
-    /// Added to a time of the driver's clock, it gives nanoseconds since 1970.
+    /// The offset from the driver's clock to Unix time, in nanoseconds.
     unix_offset: u64,
     /// The number of sent requests that were due in the window.
     due: u64,
@@ -234,12 +234,12 @@ impl<'a> Generator<'a> {
 
     /// The due time of the next request; `None` if all clients are busy or all requests have been sent.
     fn next_due(&self) -> Option<Time> {
-        let all_begun = match (self.phase, self.plan.workload.length) {
+        let all_sent = match (self.phase, self.plan.workload.length) {
             (Phase::Draining { .. }, _) => true,
             (Phase::Measuring { .. }, Length::Requests(requests)) => self.due >= requests,
             _ => false,
         };
-        if all_begun { None } else { self.schedule.next_due() }
+        if all_sent { None } else { self.schedule.next_due() }
     }
 
     fn phase_ends(&self) -> Option<Time> {
@@ -278,8 +278,8 @@ impl<'a> Generator<'a> {
     fn begin(&mut self, due: Time, now: Time) {
         self.schedule.begin();
         let (read, request) = self.requests.next_request();
-        let ask = if read { Ask::Read(self.plan.read) } else { Ask::Write };
-        let operation = self.driver.submit(ask, request, now + self.plan.timeout);
+        let execution_mode = if read { ExecutionMode::Read(self.plan.read) } else { ExecutionMode::Write };
+        let operation = self.driver.submit(execution_mode, request, now + self.plan.timeout);
         let number = match self.phase {
             Phase::Measuring { since, .. } if due >= since => {
                 self.due += 1;
@@ -310,8 +310,8 @@ impl<'a> Generator<'a> {
         let took = completion.at.since(request.due);
         self.measured.record(request.read, took, &completion);
         if let Some(csv_files) = self.csv_files.as_mut().filter(|_| done) {
-            let begun = request.due.0.wrapping_add(self.unix_offset);
-            let written = csv_files.request(begun, number, took, completion.tries, request.read);
+            let start = request.due.0.wrapping_add(self.unix_offset);
+            let written = csv_files.request(start, number, took, completion.tries, request.read);
             written.map_err(|error| CommandError::system("write latency.csv", error))?;
         }
         Ok(())

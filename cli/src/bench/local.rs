@@ -27,7 +27,7 @@ impl TempDir {
 }
 
 /// True if the command line names no cluster.
-pub fn is_wanted(global: &Global) -> bool {
+pub fn is_needed(global: &Global) -> bool {
     global.endpoints.is_empty() && global.config.is_none()
 }
 

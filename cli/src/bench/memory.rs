@@ -8,7 +8,7 @@ pub struct Baseline(Vec<(u32, u64)>);
 /// Reads the current memory of processes and resets their peaks. Processes that cannot be read are left out.
 pub fn take_baseline(pids: &BTreeSet<u32>) -> Baseline {
     let bytes = pids.iter().filter_map(|pid| {
-        // Without permission the peak covers the whole life of the process, so the growth is an upper bound.
+        // Without permission the peak covers the whole lifetime of the process, so the growth is an upper bound.
         let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
         Some((*pid, read(*pid, "VmRSS:")?))
     });

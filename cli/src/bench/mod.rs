@@ -14,7 +14,7 @@ pub mod arguments;
 mod probe;
 pub mod workload;
 pub mod load;
-mod beside;
+mod background;
 pub mod schedule;
 pub mod measurement;
 pub mod cpu;
@@ -31,7 +31,7 @@ use crate::{
     options::Global,
 };
 use arguments::{BenchRun, BenchSweep, Load};
-use beside::Beside;
+use background::BackgroundLoad;
 use cpu::Servers;
 use csv::CsvFiles;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -55,22 +55,28 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
         let servers = &target.servers;
         let mut csv_files = bench.load.csv.as_deref().map(CsvFiles::open).transpose()?;
         let plan = plan(global, &bench.load, &workload, target, bench.clients, bench.rate);
-        let beside = beside(bench, &workload);
-        let client =
-            beside.map(|beside| beside::Client::start(beside, &target.endpoints, &target.client)).transpose()?;
+        let background = background_load(bench, &workload);
+        let client = background
+            .map(|background| background::BackgroundClient::start(background, &target.endpoints, &target.client))
+            .transpose()?;
         let run = run_once(plan, servers, csv_files.as_mut())?;
-        let happened = client.map(beside::Client::stop).transpose()?;
-        report::run(global, &run.0, servers, &run.1, happened.as_ref())?;
+        let background_result = client.map(background::BackgroundClient::stop).transpose()?;
+        report::run(global, &run.0, servers, &run.1, background_result.as_ref())?;
         verdict(&[run])
     })
 }
 
 /// The watches and leases of the command line, if there are any.
-fn beside(bench: &BenchRun, workload: &Workload) -> Option<Beside> {
+fn background_load(bench: &BenchRun, workload: &Workload) -> Option<BackgroundLoad> {
     let window = if let Length::Time(window) = workload.length { window } else { Span::ZERO };
     let refreshes_for = bench.load.warm_up + Span(window.0 / 2);
     let (watches, leases) = (bench.watches, bench.leases);
-    (watches + leases > 0).then_some(Beside { watches, watched_rate: bench.watched_writes, leases, refreshes_for })
+    (watches + leases > 0).then_some(BackgroundLoad {
+        watches,
+        watched_rate: bench.watched_writes,
+        leases,
+        refreshes_for,
+    })
 }
 
 /// `ios bench sweep`: measures several numbers of clients, one after the other.
@@ -107,7 +113,7 @@ fn on_cluster(
     measure: impl FnOnce(&Target) -> Result<Exit, CommandError>,
 ) -> Result<Exit, CommandError> {
     let client = client_options(global);
-    if local::is_wanted(global) {
+    if local::is_needed(global) {
         let directory = TempDir::create(&load.data)?;
         let cluster = local::start(&Addresses::free(load.nodes)?, Persistence::default(), &directory)?;
         let outcome = measure(&Target { endpoints: cluster.endpoints(), servers: Servers::of(&cluster), client });

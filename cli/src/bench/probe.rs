@@ -19,14 +19,14 @@ use iosdb_server::{Files, Persistence};
 use iosdb_store::{Operation, encode};
 use std::path::Path;
 
-/// Synced writes go round in a file with this many slots. Like the segments of the journal, it is first filled with
+/// Synced writes cycle through a file with this many slots. Like a journal segment, the file is first filled with
 /// zeros.
 const SLOTS: u64 = 1024;
 /// Puts before the measurement begins.
 const WARM_UP: u64 = 100;
 
-/// `ios bench disk`: measures synced writes in each chosen mode. The modes take turns, so that other load on the disk
-/// affects all of them alike.
+/// `ios bench disk`: measures synced writes in each chosen mode. The modes are interleaved, so that other load on the
+/// disk affects all of them alike.
 pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, CommandError> {
     let directory = TempDir::create(&bench.measure.data)?;
     let probes = bench.persistence.iter().zip(0..);
@@ -46,7 +46,7 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     let directory = TempDir::create(&bench.measure.data)?;
     let mut probe = DiskProbe::new(directory.path(), bench.persistence, 0, bench.measure.size)?;
     let mut global = global.clone();
-    let cluster = if local::is_wanted(&global) {
+    let cluster = if local::is_needed(&global) {
         let cluster = local::start(&Addresses::free(bench.nodes)?, bench.persistence, &directory)?;
         global.endpoints = cluster.endpoints();
         Some(cluster)
@@ -61,9 +61,9 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
         let key = format!("bench/{}", round % SLOTS);
         let request = encode(&[Operation::put(key.as_bytes(), &value)]);
         let request = request.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-        let begun = clock.now();
+        let started = clock.now();
         connection.ask(Access::Write, request)?;
-        let took = clock.now().since(begun);
+        let took = clock.now().since(started);
         if round >= WARM_UP {
             puts.saturating_record(took.0);
             probe.write_once()?;
@@ -119,9 +119,9 @@ impl DiskProbe {
         let at = self.written % SLOTS * self.bytes.len() as u64;
         self.written += 1;
         let write = DiskAction::Write { file: self.file, writes: vec![(at, self.bytes.clone())] };
-        let begun = self.clock.now();
+        let started = self.clock.now();
         self.perform(&write)?;
-        self.times.saturating_record(self.clock.now().since(begun).0);
+        self.times.saturating_record(self.clock.now().since(started).0);
         Ok(())
     }
 

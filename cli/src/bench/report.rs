@@ -1,6 +1,6 @@
 //! Prints measurements as tables or as JSON.
 
-use super::{beside::Happened, cpu::Servers, load::Plan, measurement::Measurement};
+use super::{background::BackgroundResult, cpu::Servers, load::Plan, measurement::Measurement};
 use crate::{
     exit::CommandError,
     options::{Format, Global},
@@ -31,22 +31,22 @@ pub fn run(
     plan: &Plan,
     servers: &Servers,
     measured: &Measurement,
-    beside: Option<&Happened>,
+    background: Option<&BackgroundResult>,
 ) -> Result<(), CommandError> {
     if global.output == Some(Format::Json) {
         let mut run = run_json(plan, servers, measured);
-        if let Some(Happened { watches, leases, lateness, missing }) = beside {
+        if let Some(BackgroundResult { watches, leases, event_latency, missing }) = background {
             run["beside"] = json!({
                 "watches": watches,
                 "leases": leases,
                 "events_missing": missing,
-                "events_after_answer": times_json("event", lateness),
+                "events_after_answer": times_json("event", event_latency),
             });
         }
         return line(run);
     }
     let mut rows = vec![("put", &measured.puts), ("get", &measured.gets)];
-    rows.extend(beside.map(|beside| ("event after the answer", &beside.lateness)));
+    rows.extend(background.map(|background| ("event after the answer", &background.event_latency)));
     rows.retain(|(_, times)| !times.is_empty());
     let mut text = times_table(&rows);
     let mut add_line = |sentence: String| {
@@ -75,7 +75,7 @@ pub fn run(
             measured.clients, measured.behind
         ));
     }
-    if let Some(Happened { watches, leases, missing, .. }) = beside {
+    if let Some(BackgroundResult { watches, leases, missing, .. }) = background {
         add_line(format!(
             "meanwhile there were {watches} watches and {leases} leases; events that did not arrive: {missing}"
         ));

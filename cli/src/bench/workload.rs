@@ -94,7 +94,7 @@ impl Workload {
             SectionKeys::once("config", &["reads", "interval", "keys", "keySize", "valueSize", "requests"]);
         let mut workload = Self::default();
         for entry in ini::read(file, text, &[KNOWN])? {
-            let number = |least: i64, most: i64| entry.number(least, most).map(|number| number as u64);
+            let number = |min: i64, max: i64| entry.number(min, max).map(|number| number as u64);
             match entry.key {
                 "reads" => workload.reads = number(0, 100)? as u8,
                 "interval" => workload.interval = Span::millis(number(0, 3_600_000)?),
@@ -107,13 +107,13 @@ impl Workload {
         Ok(workload)
     }
 
-    /// The number of digits that tell all keys apart.
+    /// The number of digits needed to make all keys distinct.
     fn digits(&self) -> usize {
         (self.keys - 1).to_string().len()
     }
 }
 
-/// The prefix of all keys, cut off if the keys are short. It keeps them apart from the keys of others.
+/// The prefix of all keys, truncated if the keys are short. It separates them from application keys.
 const PREFIX: &[u8] = b"bench/";
 /// The number of different values: each is a piece of the same random bytes, from another offset.
 const VALUE_OFFSETS: usize = 4096;

@@ -1,7 +1,7 @@
-//! The guard's process: it runs one command, and ends it in time even if its own parent is stopped or killed.
+//! The guard process: runs one command, and terminates it on time even if the guard's parent is stopped or killed.
 
 use super::{
-    CommandEvent, Deadline, Ending, Policy, Request, code, program, read_messages,
+    CommandEvent, CommandExit, Deadline, Policy, Request, code, program, read_messages,
     tree::{self, Process},
     write_message,
 };
@@ -32,9 +32,9 @@ use std::{
 };
 
 /// How long the guard may take to notice that the machine was suspended.
-const CHECK: Span = Span::millis(100);
-/// How long processes that the command has left behind may take to end by themselves, unless the grace is shorter. A
-/// filter such as the one in `exec > >(tee log)` gets the end of its input only when the command has ended.
+const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
+/// How long leftover processes may take to exit by themselves, capped by the grace period. A filter such as the one in
+/// `exec > >(tee log)` gets the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
 /// Other systems have no subreapers. There, the guard's process group stands in for its descendants.
 const SEES_DESCENDANTS: bool = cfg!(target_os = "linux");
@@ -50,15 +50,15 @@ struct Guard {
     was_interrupted: bool,
     /// When SIGTERM was last sent.
     terminated_at: Option<Time>,
-    /// The time of SIGKILL, once the end is decided whatever deadlines follow.
+    /// The time of SIGKILL after a stop request. Later deadlines do not postpone it.
     stop_at: Option<Time>,
 }
 
 pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
-    let by_hand = || CommandError::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
-    let (socket, stdin) = connect().ok_or_else(by_hand)?;
+    let usage_error = || CommandError::new(Exit::Usage, "`ios guard` is started by `ios lock`, not by hand");
+    let (socket, stdin) = connect().ok_or_else(usage_error)?;
     let mut requests = read_messages(socket.try_clone().map_err(|error| CommandError::system("copy a socket", error))?);
-    let Some(Request::Start(policy, deadline)) = requests.next() else { return Err(by_hand()) };
+    let Some(Request::Start(policy, deadline)) = requests.next() else { return Err(usage_error()) };
     // A service manager signals all processes of a service. The guard has to outlive the command.
     let (sender, events) = channel();
     let wake = sender.clone();
@@ -71,7 +71,7 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     tree::adopt_orphans()?;
     // With this name, `pkill -9 ios` leaves the guard to clean up.
     let _ = fs::write("/proc/self/comm", "guard");
-    // The command stays in the guard's process group. As the leader of one, `setsid COMMAND` would fork and exit.
+    // The command stays in the guard's process group. As a group leader, `setsid COMMAND` would fork and exit.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
@@ -88,7 +88,10 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     };
     guard.supervise(&events);
     let code = guard.code.expect("the command is reaped");
-    let _ = write_message(&guard.socket, &CommandEvent::Ended(Ending { code, was_interrupted: guard.was_interrupted }));
+    let _ = write_message(
+        &guard.socket,
+        &CommandEvent::Ended(CommandExit { code, was_interrupted: guard.was_interrupted }),
+    );
     if !SEES_DESCENDANTS && !policy.allows_daemons {
         let _ = kill_process_group(getpid(), Signal::KILL);
     }
@@ -108,12 +111,13 @@ fn connect() -> Option<(UnixStream, OwnedFd)> {
 }
 
 impl Guard {
-    /// Returns when the command has ended, with all descendants that have to. `None` only wakes the guard.
+    /// Returns when the command has exited, along with all descendants that the policy does not allow to stay. A `None`
+    /// event only wakes the guard.
     fn supervise(&mut self, events: &Receiver<Option<Request>>) {
         let mut linger_until = None;
         loop {
-            let is_alone = self.reap();
-            if is_alone || (self.code.is_some() && self.policy.allows_daemons && self.stop_at.is_none()) {
+            let has_no_children = self.reap();
+            if has_no_children || (self.code.is_some() && self.policy.allows_daemons && self.stop_at.is_none()) {
                 return;
             }
             let now = self.clock.now();
@@ -134,7 +138,7 @@ impl Guard {
             if kill_at <= now {
                 return self.kill();
             }
-            let wake_at = kill_at.min(self.deadline.terminate_at).min(now + CHECK);
+            let wake_at = kill_at.min(self.deadline.terminate_at).min(now + SUSPEND_CHECK_INTERVAL);
             match events.recv_timeout(until(self.clock.now(), wake_at)) {
                 Ok(Some(Request::Extend(deadline))) => self.deadline = deadline,
                 Ok(Some(Request::Signal(signal))) => self.forward(signal),
@@ -206,7 +210,7 @@ impl Guard {
     }
 
     fn notice(&self, text: String) {
-        // A parent that has ended needs no explanation.
+        // The write fails only if the parent has exited, and then the notice has no reader.
         let _ = write_message(&self.socket, &CommandEvent::Notice(text));
     }
 }

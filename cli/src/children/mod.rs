@@ -1,4 +1,4 @@
-//! Runs the user's commands, for `ios lock` and its relatives, `ios register` and `ios watch --exec`.
+//! Runs the user's commands, for `ios lock`, `ios elect`, `ios semaphore`, `ios register` and `ios watch --exec`.
 //!
 //! ```text
 //! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
@@ -46,7 +46,7 @@ use std::{
 };
 use tree::Process;
 
-/// The longest time between SIGTERM and SIGKILL, unless a deadline sets both.
+/// The maximum grace period between SIGTERM and SIGKILL, unless a deadline sets both.
 pub const GRACE_MAX: Span = Span::secs(10);
 
 /// The commands with which `ios` starts itself.
@@ -78,7 +78,8 @@ pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Policy {
-    /// The time between SIGTERM and SIGKILL when the parent has ended, or the command has left processes behind.
+    /// The grace period between SIGTERM and SIGKILL when the parent has ended, or the command has left processes
+    /// behind.
     pub grace: Span,
     /// Whether processes may stay after the command has ended by itself.
     pub allows_daemons: bool,
@@ -112,18 +113,18 @@ pub enum CommandEvent {
     /// These processes are still there after SIGKILL.
     Survivors(String),
     /// The command has ended, and so have its descendants unless [`Policy::allows_daemons`].
-    Ended(Ending),
+    Ended(CommandExit),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Ending {
+pub struct CommandExit {
     /// The exit code, as shells report it.
     pub code: i32,
     /// The command still ran at its deadline or at [`GuardedCommand::stop`]. So even 0 does not mean success.
     pub was_interrupted: bool,
 }
 
-/// A command that is checked now, and started later.
+/// A validated command that can be started later.
 pub struct Launcher {
     command: Vec<OsString>,
     policy: Policy,
@@ -156,11 +157,11 @@ impl Launcher {
         deadline: Deadline,
         notify: impl Fn(CommandEvent) + Clone + Send + 'static,
     ) -> Result<GuardedCommand, CommandError> {
-        let failure =
+        let to_error =
             |error| CommandError::new(Exit::CannotRun, format!("cannot run {}: {error}", self.command[0].display()));
-        let (socket, guard_end) = UnixStream::pair().map_err(failure)?;
-        send_stdin(&socket).map_err(failure)?;
-        let events = socket.try_clone().map_err(failure)?;
+        let (socket, guard_end) = UnixStream::pair().map_err(to_error)?;
+        send_stdin(&socket).map_err(to_error)?;
+        let events = socket.try_clone().map_err(to_error)?;
         let command = GuardedCommand { socket };
         command.request(&Request::Start(self.policy, deadline));
         let mut guard = Command::new(program::own_path()?);
@@ -170,16 +171,16 @@ impl Launcher {
         if let Some(directory) = self.directory.as_ref().filter(|path| env::current_dir().is_err() && path.is_dir()) {
             guard.current_dir(directory);
         }
-        // A shell that has become this program by `exec` may have had children. They are not the command's.
+        // This process may have inherited children from a shell through `exec`. They do not belong to the command.
         let spared = (!self.policy.allows_daemons).then(|| tree::descendants(&[]));
-        let pid = Pid::from_child(&guard.spawn().map_err(failure)?);
+        let pid = Pid::from_child(&guard.spawn().map_err(to_error)?);
         let supervise = move || supervise(pid, events, spared.as_deref(), notify);
-        thread::Builder::new().name("command".to_owned()).spawn(supervise).map_err(failure)?;
+        thread::Builder::new().name("command".to_owned()).spawn(supervise).map_err(to_error)?;
         Ok(command)
     }
 }
 
-/// A command that runs. Dropping it ends the command, but does not wait for that.
+/// A running command. Dropping the value terminates the command without waiting.
 pub struct GuardedCommand {
     socket: UnixStream,
 }
@@ -199,7 +200,7 @@ impl GuardedCommand {
     }
 
     fn request(&self, request: &Request) {
-        // A guard that reads no more has ended the command, or is killing it.
+        // If the guard no longer reads, it has terminated the command or is killing it.
         let _ = write_message(&self.socket, request);
     }
 }
@@ -210,8 +211,8 @@ impl Drop for GuardedCommand {
     }
 }
 
-/// Passes the command's standard input over the socket, which is the guard's own. So the command inherits no descriptor
-/// that it does not expect.
+/// Passes the command's standard input over the socket, which is the guard's standard input. So the command inherits no
+/// descriptor that it does not expect.
 fn send_stdin(socket: &UnixStream) -> io::Result<()> {
     // From a terminal, the command could read input that is meant for the shell.
     let stdin: OwnedFd = match io::stdin().is_terminal() {
@@ -246,7 +247,7 @@ fn supervise(
     let forward = notify.clone();
     let read = move || {
         read_messages(socket).find_map(|event| match event {
-            CommandEvent::Ended(ending) => Some(ending),
+            CommandEvent::Ended(command_exit) => Some(command_exit),
             event => {
                 forward(event);
                 None
@@ -261,7 +262,7 @@ fn supervise(
             Ok(None) | Err(_) => break Exit::CannotRun as i32,
         }
     };
-    let ending = reader.ok().and_then(|reader| reader.join().ok()).flatten().unwrap_or_else(|| {
+    let command_exit = reader.ok().and_then(|reader| reader.join().ok()).flatten().unwrap_or_else(|| {
         if let Some(spared) = spared {
             let reap = |killed: &[Process]| {
                 killed.iter().for_each(|process| _ = waitpid(Some(process.pid), WaitOptions::NOHANG));
@@ -270,9 +271,9 @@ fn supervise(
             tree::kill_all(spared, reap, |survivors| notify(CommandEvent::Survivors(survivors)));
         }
         notify(CommandEvent::Notice(format!("the command's guard has ended with {code}, and the command with it")));
-        Ending { code, was_interrupted: false }
+        CommandExit { code, was_interrupted: false }
     });
-    notify(CommandEvent::Ended(ending));
+    notify(CommandEvent::Ended(command_exit));
 }
 
 /// The exit code of a command, as shells report it.

@@ -16,18 +16,18 @@ use std::{
 };
 
 /// The file that this process was started from, even after it was replaced or deleted.
-const RUNNING: &str = "/proc/self/exe";
+const SELF_EXE: &str = "/proc/self/exe";
 /// Where `execvp` looks if `PATH` is not set.
 const DEFAULT_PATH: &str = "/bin:/usr/bin";
 /// Linux reads this many bytes of a script to find its interpreter.
 const SHEBANG_MAX: u64 = 256;
 
-/// The path of this very program. An upgrade may have replaced or deleted its file since the start.
+/// The path of the running executable. An upgrade may have replaced or deleted its file since the start.
 pub fn own_path() -> Result<PathBuf, CommandError> {
     let path = env::current_exe().map_err(|error| CommandError::system("find this program", error))?;
     let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    let is_replaced = identity(Path::new(RUNNING)).is_some_and(|running| identity(&path) != Some(running));
-    Ok(if is_replaced { RUNNING.into() } else { path })
+    let is_replaced = identity(Path::new(SELF_EXE)).is_some_and(|running| identity(&path) != Some(running));
+    Ok(if is_replaced { SELF_EXE.into() } else { path })
 }
 
 /// A command for `program` that gets `signal` when the thread that starts it ends, even by SIGKILL.
@@ -51,7 +51,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
 
-/// Fails if a program cannot be run. Without this check, a standby would find that out at the failover.
+/// Fails if a program cannot be run. Without this check, a standby would fail only at failover.
 pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],
@@ -60,14 +60,14 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
             env::split_paths(&path).map(|directory| directory.join(program)).filter(|path| path.is_file()).collect()
         }
     };
-    let mut failure = None;
+    let mut first_error = None;
     for candidate in candidates {
         match check_file(&candidate) {
             Ok(()) => return Ok(()),
-            Err(error) => _ = failure.get_or_insert(error),
+            Err(error) => _ = first_error.get_or_insert(error),
         }
     }
-    Err(failure.unwrap_or_else(|| {
+    Err(first_error.unwrap_or_else(|| {
         let advice = match Path::new(program).is_file() {
             true => format!("; for the file in this directory, write ./{}", program.display()),
             false if program.as_bytes().contains(&b' ') => "; for a line of the shell, write: sh -c 'LINE'".to_owned(),

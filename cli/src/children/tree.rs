@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, fs, thread, time::Duration};
 const KILL_TIMEOUT: Span = Span::secs(2);
 /// The pause between two rounds of SIGKILL.
 const KILL_INTERVAL: Duration = Duration::from_millis(2);
-/// The same after [`KILL_TIMEOUT`].
+/// The pause between rounds after [`KILL_TIMEOUT`].
 const SURVIVOR_INTERVAL: Duration = Duration::from_millis(200);
 /// A message names at most this many processes.
 const NAMED_MAX: usize = 5;
@@ -71,8 +71,8 @@ pub fn descendants(spared: &[Process]) -> Vec<Process> {
     found
 }
 
-/// Kills descendants until `reap` returns that none is left. It gets those that were just killed. If that takes too
-/// long, `report` is called once with the survivors: processes of another user, or ones that hang in the kernel.
+/// Kills descendants until `reap`, which receives the processes just killed, returns true. After [`KILL_TIMEOUT`],
+/// `report` is called once with the survivors: processes of another user, or ones that hang in the kernel.
 pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
     let mut clock = Clock::default();
     let (timeout, mut report) = (clock.now() + KILL_TIMEOUT, Some(report));
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_cannot_hide_behind_its_name() {
+    fn stat_is_parsed_despite_parentheses_in_the_name() {
         let process = Process::parse(b"17 (a) S 1 (\xff\n) S 16 17 17 0").unwrap();
         assert_eq!((process.pid.as_raw_pid(), process.parent), (17, 16));
     }

@@ -1,8 +1,8 @@
 //! Waits for a lock, an election or a semaphore, and runs a command while it is held.
 
-use super::{CLUSTER_CHECK_INTERVAL, Event, arguments::Run, once::Period, printable, requests::check_cluster};
+use super::{CLUSTER_CHECK_INTERVAL, ClaimEvent, arguments::Run, once::Period, printable, requests::check_cluster};
 use crate::{
-    children::{CommandEvent, Deadline, Ending, GRACE_MAX, Launcher, Policy},
+    children::{CommandEvent, CommandExit, Deadline, GRACE_MAX, Launcher, Policy},
     exit::{CommandError, Exit},
     options::Global,
     output::notice,
@@ -20,10 +20,11 @@ use std::{
 };
 
 /// The exit code if the command was interrupted because its lock was lost, or about to be.
-const LOST: i32 = 10;
-/// The time between SIGTERM and SIGKILL if the lock was taken away. It is short, because the next holder may run.
+const EXIT_LOCK_LOST: i32 = 10;
+/// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
+/// already be running.
 const REVOKED_GRACE: Span = Span::millis(250);
-/// SIGKILL comes a twentieth of the time to live before the lease can end, but at most this long: killing takes time.
+/// Killing takes time, so SIGKILL precedes the earliest lease expiry by TTL / 20, capped at this margin.
 const KILL_MARGIN_MAX: Span = Span::secs(1);
 
 struct Holder<'a> {
@@ -31,14 +32,14 @@ struct Holder<'a> {
     timeout: Span,
     target: Target,
     arguments: &'a Run,
-    sender: Sender<Event>,
-    events: Receiver<Event>,
+    sender: Sender<ClaimEvent>,
+    events: Receiver<ClaimEvent>,
     clock: Clock,
     started: Time,
     /// The latest report that the claim is held.
     holding: Option<Holding>,
     /// The key just ahead in the queue.
-    behind: Option<Vec<u8>>,
+    predecessor: Option<Vec<u8>>,
     /// The last error that was printed.
     last_error: Option<String>,
 }
@@ -55,9 +56,9 @@ pub fn run(
     let launcher = Launcher::new(global, &arguments.command, Policy { grace, allows_daemons: false })?;
     let (sender, events) = super::events()?;
     let (timeout, mut clock) = (global.timeout, Clock::default());
-    let (started, holding, behind, last_error) = (clock.now(), None, None, None);
+    let (started, holding, predecessor, last_error) = (clock.now(), None, None, None);
     let mut holder =
-        Holder { store, timeout, target, arguments, sender, events, clock, started, holding, behind, last_error };
+        Holder { store, timeout, target, arguments, sender, events, clock, started, holding, predecessor, last_error };
     holder.enqueue()?;
     // The period, and the lease of the claim under which it was begun.
     let mut period = None;
@@ -67,36 +68,36 @@ pub fn run(
             Err(signal) => return Ok(128 + signal),
         };
         match once_per.filter(|_| period.as_ref().is_none_or(|(_, lease)| *lease != holding.lease)) {
-            // This takes time, so the claim is checked again.
+            // Beginning a period takes time, so the claim is checked again.
             Some(length) => period = Some((Period::begin(store, &holder.target.name, length)?, holding.lease)),
             None => break holding,
         }
     };
-    let ending = holder.supervise(&launcher, &holding)?;
-    if ending.was_interrupted {
-        let code = ending.code;
+    let command_exit = holder.supervise(&launcher, &holding)?;
+    if command_exit.was_interrupted {
+        let code = command_exit.code;
         notice(format_args!(
             "ios: the lock could not be kept, so the command was interrupted; it has ended with {code}"
         ));
-        return Ok(LOST);
+        return Ok(EXIT_LOCK_LOST);
     }
     match period {
-        Some((period, _)) if ending.code == 0 => {
+        Some((period, _)) if command_exit.code == 0 => {
             period.record(&store.with_timeout(timeout.max(arguments.ttl).into()), &holder.target.value)?;
         }
         Some((period, _)) => period.cancel(store),
         None => {}
     }
-    Ok(ending.code)
+    Ok(command_exit.code)
 }
 
 impl Holder<'_> {
     fn enqueue(&mut self) -> Result<(), CommandError> {
-        (self.holding, self.behind) = (None, None);
+        (self.holding, self.predecessor) = (None, None);
         let options = ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, give_up: Time::NEVER };
         let sender = self.sender.clone();
         // The receiver is gone only if this program is ending. The same holds for all other senders.
-        let report = move |report| drop(sender.send(Event::Report(report)));
+        let report = move |report| drop(sender.send(ClaimEvent::Report(report)));
         Ok(self.store.run_recipe(|seed| Claim::new(options, seed), report)?)
     }
 
@@ -113,19 +114,22 @@ impl Holder<'_> {
         loop {
             let now = self.clock.now();
             let ready = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
-            let limit = match (&ready, &self.behind) {
+            let limit = match (&ready, &self.predecessor) {
                 // Events that have already arrived come first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started + wait,
-                // Only the cluster can say that the lock is taken, and it has the usual time to answer.
+                // Only the cluster can report that the lock is taken, so the request timeout applies even with a
+                // shorter wait.
                 (None, None) => self.started + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, limit.min(check_at))) {
-                Ok(Event::Report(report)) => self.report_while_waiting(report, wait)?,
-                Ok(Event::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
-                Ok(Event::Signal(SIGWINCH) | Event::Command(_)) => {}
-                Ok(Event::Signal(signal)) => notice(format_args!("{} ignored: no command runs", signals::name(signal))),
-                Ok(Event::Replaced(_)) => unreachable!("there is no registration"),
+                Ok(ClaimEvent::Report(report)) => self.report_while_waiting(report, wait)?,
+                Ok(ClaimEvent::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
+                Ok(ClaimEvent::Signal(SIGWINCH) | ClaimEvent::Command(_)) => {}
+                Ok(ClaimEvent::Signal(signal)) => {
+                    notice(format_args!("{} ignored: no command runs", signals::name(signal)))
+                }
+                Ok(ClaimEvent::Replaced(_)) => unreachable!("there is no registration"),
                 Err(_) if check_at < limit => {
                     check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
@@ -142,9 +146,11 @@ impl Holder<'_> {
                 if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
                     notice(format_args!("waiting: {} is ahead", behind.escape_ascii()));
                 }
-                self.behind = Some(behind.to_vec());
+                self.predecessor = Some(behind.to_vec());
             }
-            Report::Held(holding) | Report::Unconfirmed(holding) => (self.holding, self.behind) = (Some(holding), None),
+            Report::Held(holding) | Report::Unconfirmed(holding) => {
+                (self.holding, self.predecessor) = (Some(holding), None)
+            }
             Report::Repeating { why } => self.retrying(why),
             Report::Ended(End::Failed(why)) => {
                 return Err(CommandError::new(Exit::NotDone, format!("not obtained: {why}")));
@@ -165,9 +171,10 @@ impl Holder<'_> {
         }
     }
 
-    /// The error after the wait. The cluster may have failed since it reported the key ahead, so it is asked again.
+    /// The error after the wait has timed out. The cluster may have failed since it reported the key ahead, so it is
+    /// asked again.
     fn not_obtained(&self) -> CommandError {
-        let Some(behind) = &self.behind else {
+        let Some(behind) = &self.predecessor else {
             let why = self.last_error.as_deref().unwrap_or("no member answered in time");
             return CommandError::new(Exit::Unreachable, format!("not obtained: {why}"));
         };
@@ -185,19 +192,19 @@ impl Holder<'_> {
     }
 
     /// Runs the command, and returns when all its processes have ended.
-    fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<Ending, CommandError> {
+    fn supervise(&mut self, launcher: &Launcher, holding: &Holding) -> Result<CommandExit, CommandError> {
         let fence = holding.fence.as_ref().expect("a claim with a target has a fence");
         let token = OsString::from(fence.token.to_string());
         let environment = [("IOS_LOCK_TOKEN", token), ("IOS_LOCK_KEY", OsStr::from_bytes(&fence.key).to_owned())];
         let sender = self.sender.clone();
-        let notify = move |event| drop(sender.send(Event::Command(event)));
+        let notify = move |event| drop(sender.send(ClaimEvent::Command(event)));
         let command = launcher.start(&environment, self.deadline(holding), notify)?;
         let (mut is_lost, mut survivors) = (false, None);
         loop {
             match self.events.recv().expect("the holder has a sender") {
-                Event::Report(Report::Held(holding)) => command.extend(self.deadline(&holding)),
-                Event::Report(Report::Repeating { why }) => self.retrying(why),
-                Event::Report(Report::Ended(end)) => {
+                ClaimEvent::Report(Report::Held(holding)) => command.extend(self.deadline(&holding)),
+                ClaimEvent::Report(Report::Repeating { why }) => self.retrying(why),
+                ClaimEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);
                     is_lost = true;
                     match end {
@@ -205,17 +212,17 @@ impl Holder<'_> {
                         _ => notice("the lock is lost"),
                     }
                 }
-                Event::Report(_) => {}
-                Event::Replaced(_) => unreachable!("there is no registration"),
-                Event::Signal(signal) => command.signal(signal),
-                Event::Command(CommandEvent::Notice(text)) => notice(text),
-                Event::Command(CommandEvent::Survivors(names)) => {
+                ClaimEvent::Report(_) => {}
+                ClaimEvent::Replaced(_) => unreachable!("there is no registration"),
+                ClaimEvent::Signal(signal) => command.signal(signal),
+                ClaimEvent::Command(CommandEvent::Notice(text)) => notice(text),
+                ClaimEvent::Command(CommandEvent::Survivors(names)) => {
                     if !is_lost {
                         notice(format_args!("keeping the lock, because this still runs after SIGKILL: {names}"));
                     }
                     survivors = Some(names);
                 }
-                Event::Command(CommandEvent::Ended(ending)) => return Ok(ending),
+                ClaimEvent::Command(CommandEvent::Ended(command_exit)) => return Ok(command_exit),
             }
             if let Some(names) = survivors.as_ref().filter(|_| is_lost) {
                 let why = format!("another client may hold the lock, but this still runs after SIGKILL: {names}");

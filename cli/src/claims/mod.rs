@@ -1,5 +1,5 @@
-//! `ios lock`, `ios elect`, `ios semaphore` and `ios register` run a command while something is held. `ios leader`
-//! shows who leads.
+//! `ios lock`, `ios elect`, `ios semaphore` and `ios register` run a command while holding a lock, leadership, permit
+//! or registration. `ios leader` shows who leads.
 
 pub mod arguments;
 mod election;
@@ -32,7 +32,7 @@ use std::{
 
 /// A message shows at most this many characters of a value.
 const SHOWN_MAX: usize = 300;
-/// How often a command that waits calls [`check_cluster`].
+/// The interval at which a waiting command calls [`check_cluster`].
 const CLUSTER_CHECK_INTERVAL: Span = Span::millis(500);
 
 pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError> {
@@ -88,19 +88,19 @@ fn connect(global: &Global) -> Result<Store, CommandError> {
     Ok(Store::with_options(endpoints, global.timeout.into(), client_options(global))?)
 }
 
-enum Event {
+enum ClaimEvent {
     Report(Report),
     Signal(i32),
     Command(CommandEvent),
-    /// Another cluster has replaced that of a registration.
+    /// The cluster of a registration was replaced by another one.
     Replaced(CommandError),
 }
 
-/// A channel that gets the signals for the command from now on.
-fn events() -> Result<(Sender<Event>, Receiver<Event>), CommandError> {
+/// Creates the event channel, and forwards signals to it from now on.
+fn events() -> Result<(Sender<ClaimEvent>, Receiver<ClaimEvent>), CommandError> {
     let (sender, events) = channel();
     let forward = sender.clone();
-    signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(Event::Signal(signal))))?;
+    signals::handle(&signals::FORWARDED, move |signal| drop(forward.send(ClaimEvent::Signal(signal))))?;
     Ok((sender, events))
 }
 

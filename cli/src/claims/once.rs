@@ -45,12 +45,12 @@ impl Period {
     pub fn record(self, store: &Store, holder: &[u8]) -> Result<(), CommandError> {
         match store.put_with_lease(&self.key, holder, self.lease).map_err(CommandError::from) {
             Ok(_) => Ok(()),
-            Err(failure) if failure.exit == Exit::False => {
+            Err(error) if error.exit == Exit::False => {
                 notice("the command has run for longer than --once-per, so the next run may begin at once");
                 Ok(())
             }
-            Err(failure) => {
-                let why = format!("the command has succeeded, but may run again: that is not recorded: {failure}");
+            Err(error) => {
+                let why = format!("the command has succeeded, but may run again: that is not recorded: {error}");
                 Err(CommandError::new(Exit::Unknown, why))
             }
         }

@@ -1,11 +1,11 @@
 //! `ios register`: keeps a key in the store while a command runs.
 //!
-//! Unlike a lock, a registration excludes nobody. So the command runs on during an outage, and the key is written again
-//! if it has expired meanwhile. Only if another cluster has replaced its own, the command is stopped: it could never be
-//! registered again.
+//! Unlike a lock, a registration is not exclusive. So the command keeps running during an outage, and an expired key is
+//! written again. The command is stopped only if the cluster is replaced by another one, because registration is then
+//! impossible.
 
 use super::{
-    Event,
+    ClaimEvent,
     arguments::Register,
     requests::{check_cluster, grant},
 };
@@ -26,7 +26,7 @@ use std::{
 };
 
 /// The longest time from the start of a failed renewal to the next attempt.
-const RETRY_AFTER: Span = Span::millis(500);
+const RETRY_DELAY: Span = Span::millis(500);
 
 struct Registration<'a> {
     key: &'a [u8],
@@ -49,10 +49,10 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
             let registration = &mut registration;
             let replaced = sender.clone();
             scope.spawn(move || {
-                if let Err(failure) = registration.keep(store, &ended) {
+                if let Err(error) = registration.keep_alive(store, &ended) {
                     // The lease is gone with its cluster.
                     registration.lease = None;
-                    drop(replaced.send(Event::Replaced(failure)));
+                    drop(replaced.send(ClaimEvent::Replaced(error)));
                 }
             });
             supervise(&launcher, sender, &events)
@@ -64,44 +64,50 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
     result
 }
 
-fn supervise(launcher: &Launcher, sender: Sender<Event>, events: &Receiver<Event>) -> Result<i32, CommandError> {
+fn supervise(
+    launcher: &Launcher,
+    sender: Sender<ClaimEvent>,
+    events: &Receiver<ClaimEvent>,
+) -> Result<i32, CommandError> {
     for event in events.try_iter() {
-        if let Event::Signal(signal) = event
+        if let ClaimEvent::Signal(signal) = event
             && signals::is_stop(signal)
         {
             return Ok(128 + signal);
         }
     }
-    let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(Event::Command(event))))?;
+    let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(ClaimEvent::Command(event))))?;
     let mut replaced = None;
     loop {
         match events.recv().expect("the signal handler has a sender") {
-            Event::Signal(signal) => command.signal(signal),
-            Event::Command(CommandEvent::Notice(text)) => notice(text),
-            Event::Command(CommandEvent::Survivors(survivors)) => {
+            ClaimEvent::Signal(signal) => command.signal(signal),
+            ClaimEvent::Command(CommandEvent::Notice(text)) => notice(text),
+            ClaimEvent::Command(CommandEvent::Survivors(survivors)) => {
                 let why = format!("the command has ended, but this still runs after SIGKILL: {survivors}");
                 return Err(CommandError::new(Exit::StillRunning, why));
             }
-            Event::Command(CommandEvent::Ended(ending)) => return replaced.map_or(Ok(ending.code), Err),
-            Event::Replaced(failure) => {
+            ClaimEvent::Command(CommandEvent::Ended(command_exit)) => {
+                return replaced.map_or(Ok(command_exit.code), Err);
+            }
+            ClaimEvent::Replaced(error) => {
                 notice("another cluster has replaced that of the registration; stopping the command");
                 command.stop(GRACE_MAX);
-                replaced = Some(failure);
+                replaced = Some(error);
             }
-            Event::Report(_) => unreachable!("there is no claim"),
+            ClaimEvent::Report(_) => unreachable!("there is no claim"),
         }
     }
 }
 
 impl Registration<'_> {
-    /// Renews the registration three times within its time to live, until the sender of `ended` is dropped. Fails
-    /// if another cluster has replaced its own.
-    fn keep(&mut self, store: &Store, ended: &Receiver<()>) -> Result<(), CommandError> {
+    /// Renews the registration three times per TTL, until the sender of `ended` is dropped. Fails if the cluster was
+    /// replaced.
+    fn keep_alive(&mut self, store: &Store, ended: &Receiver<()>) -> Result<(), CommandError> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
         let (mut next, mut last_error) = (clock.now() + interval, None);
         while ended.recv_timeout(until(clock.now(), next)) == Err(RecvTimeoutError::Timeout) {
-            let begun = clock.now();
-            next = begun + interval;
+            let started = clock.now();
+            next = started + interval;
             match self.renew(store) {
                 // The command has ended meanwhile.
                 _ if ended.try_recv() == Err(TryRecvError::Disconnected) => break,
@@ -110,11 +116,11 @@ impl Registration<'_> {
                         notice(format_args!("{} is registered again", self.key.escape_ascii()));
                     }
                 }
-                Err(failure) => {
+                Err(error) => {
                     check_cluster(store)?;
-                    next = next.min(begun + RETRY_AFTER);
-                    if last_error.replace(failure.exit) != Some(failure.exit) {
-                        notice(format_args!("ios: {failure}. The command runs on; trying again"));
+                    next = next.min(started + RETRY_DELAY);
+                    if last_error.replace(error.exit) != Some(error.exit) {
+                        notice(format_args!("ios: {error}. The command runs on; trying again"));
                     }
                 }
             }
@@ -132,8 +138,8 @@ impl Registration<'_> {
             }
         };
         let key = self.key.escape_ascii();
-        // A new lease takes the key over, for example from a run that has crashed. After that it leaves the key to
-        // later writers, or two of them would overwrite each other for ever.
+        // A new lease takes the key over, for example from a run that has crashed. Afterwards a later writer wins;
+        // otherwise two registrations would overwrite each other forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {

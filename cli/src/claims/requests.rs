@@ -9,8 +9,8 @@ impl From<StoreError> for CommandError {
         let exit = match &error {
             StoreError::NotDone(why) => return CommandError::not_done(why),
             StoreError::Unknown(why) => return CommandError::unknown(why),
-            StoreError::Refused(problem @ ExecutionError::LeaseNotFound(_)) => {
-                return CommandError::new(Exit::False, problem.to_string());
+            StoreError::Refused(error @ ExecutionError::LeaseNotFound(_)) => {
+                return CommandError::new(Exit::False, error.to_string());
             }
             StoreError::Unreachable(_) => Exit::Unreachable,
             StoreError::Invalid(_) => Exit::Usage,
@@ -21,11 +21,11 @@ impl From<StoreError> for CommandError {
     }
 }
 
-/// Fails if another cluster has replaced that of the client, which would wait for its own for ever.
+/// Fails if the client's cluster was replaced by another one. The client would otherwise wait forever.
 pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     // Any key will do: the read shows whether the client's cluster answers at other addresses.
     match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
-        Some(Err(failure)) if failure.exit == Exit::Unreachable => Err(failure),
+        Some(Err(error)) if error.exit == Exit::Unreachable => Err(error),
         _ => Ok(()),
     }
 }

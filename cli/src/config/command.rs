@@ -64,7 +64,7 @@ pub struct Example {
     pub hosts: Vec<String>,
 }
 
-/// The most members of an example. On one host, more would run out of the default ports.
+/// The maximum number of members in an example. On one host, more would run out of the default ports.
 const NODES_MAX: usize = 10;
 
 /// Parses a host into the form that it has before a port.
@@ -101,8 +101,8 @@ pub fn run(global: &Global, config: &Config) -> Result<Exit, CommandError> {
     }
 }
 
-/// Loads the configuration that the command line selects; returns its name, itself, and all settings with their
-/// origins.
+/// Loads the configuration that the command line selects; returns its name, the parsed file, and all settings with
+/// their origins.
 fn load(global: &Global, file: Option<&PathBuf>) -> Result<(String, ClusterFile, Vec<ResolvedSetting>), ConfigError> {
     match file.or(global.config.as_ref()) {
         Some(path) => {

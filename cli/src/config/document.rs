@@ -6,7 +6,7 @@ use super::{
     members::check_member,
     settings::{Draft, SETTINGS, Setting, in_section, sections},
 };
-use iosdb_core::nearest;
+use iosdb_core::closest_name;
 use std::fmt;
 use toml::{
     Spanned,
@@ -40,7 +40,7 @@ impl std::error::Error for ConfigError {}
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResolvedSetting {
     pub section: &'static str,
-    /// The line where its table begins. It tells several `[[member]]` tables apart.
+    /// The line where its table begins. It distinguishes the `[[member]]` tables.
     pub table_line: Option<usize>,
     pub key: &'static str,
     /// The value as TOML.
@@ -118,7 +118,7 @@ impl<'t> Document<'t> {
                 (None, Some(value)) => {
                     (Origin::Line(self.line_of(value.span().start)), setting.set(draft, value.get_ref()))
                 }
-                // A member has no defaults: what is not optional is required.
+                // A member has no defaults: every key that is not optional is required.
                 (None, None) if section == "member" && (setting.write)(draft).is_some() => {
                     let message = format!("[member] lacks {key}, which must be {}", (setting.expected)(draft));
                     return Err(self.error_at(table_line, message));
@@ -141,7 +141,7 @@ impl<'t> Document<'t> {
         let Some((key, _)) = table.iter().find(|(key, _)| !known.contains(&key.get_ref().as_ref())) else {
             return Ok(());
         };
-        let hint = match nearest(key.get_ref(), known.iter().copied()) {
+        let hint = match closest_name(key.get_ref(), known.iter().copied()) {
             Some(near) => format!("did you mean \"{near}\"?"),
             None => format!("known here: {}", known.join(", ")),
         };
@@ -199,13 +199,13 @@ fn variable_hint(name: &str) -> Option<String> {
         Some((section, key)) if sections().contains(&section) => {
             let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
             let near =
-                nearest(key, keys.iter().copied()).and_then(|near| in_section(section).find(|it| it.key == near));
+                closest_name(key, keys.iter().copied()).and_then(|near| in_section(section).find(|it| it.key == near));
             Some(near.map_or_else(|| format!("known in [{section}]: {}", keys.join(", ")), suggest))
         }
         _ => {
             let is_meant = |setting: &&Setting| {
                 let section = name.strip_suffix(setting.key).map(|section| section.trim_end_matches('_'));
-                section.is_some_and(|section| section.is_empty() || nearest(section, [setting.section]).is_some())
+                section.is_some_and(|section| section.is_empty() || closest_name(section, [setting.section]).is_some())
             };
             settings.clone().find(is_meant).map(suggest)
         }

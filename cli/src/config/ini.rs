@@ -10,7 +10,7 @@
 //! sections that are lists: the prototype silently used the last value.
 
 use super::ConfigError;
-use iosdb_core::nearest;
+use iosdb_core::closest_name;
 use std::str::Chars;
 
 /// An allowed section and its allowed keys.
@@ -52,17 +52,21 @@ pub fn read<'f>(file: &'f str, text: &str, known: &[SectionKeys]) -> Result<Vec<
     let mut entries: Vec<IniEntry<'f>> = Vec::new();
     let mut section: Option<&SectionKeys> = None;
     for (text, line) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
-        let wrong = |message| ConfigError { file: file.to_owned(), line: Some(line), message };
+        let invalid = |message| ConfigError { file: file.to_owned(), line: Some(line), message };
         let text = text.trim();
         if text.starts_with('[') {
-            section = Some(find_section(text, known).map_err(wrong)?);
+            section = Some(find_section(text, known).map_err(invalid)?);
         } else if !text.is_empty() && !text.starts_with([';', '#']) {
-            let (key, value) = split(text).map_err(wrong)?;
-            let section = section.ok_or_else(|| wrong(format!("\"{key}\" must come after [{}]", known[0].section)))?;
-            let key = find_key(key, section).map_err(wrong)?;
-            let twin = entries.iter().find(|entry| entry.section == section.section && entry.key == key);
-            if let Some(twin) = twin.filter(|_| !section.is_list) {
-                return Err(wrong(format!("{key} in [{}] is already set in line {}", section.section, twin.line)));
+            let (key, value) = split(text).map_err(invalid)?;
+            let section =
+                section.ok_or_else(|| invalid(format!("\"{key}\" must come after [{}]", known[0].section)))?;
+            let key = find_key(key, section).map_err(invalid)?;
+            let duplicate = entries.iter().find(|entry| entry.section == section.section && entry.key == key);
+            if let Some(duplicate) = duplicate.filter(|_| !section.is_list) {
+                return Err(invalid(format!(
+                    "{key} in [{}] is already set in line {}",
+                    section.section, duplicate.line
+                )));
             }
             entries.push(IniEntry { file, line, section: section.section, key, value });
         }
@@ -98,7 +102,7 @@ fn find_key(key: &str, section: &SectionKeys) -> Result<&'static str, String> {
 
 /// Suggests the nearest known name, or lists all of them.
 fn hint<'k>(word: &str, known: impl Iterator<Item = &'k str> + Clone) -> String {
-    match nearest(word, known.clone()) {
+    match closest_name(word, known.clone()) {
         Some(near) => format!("did you mean \"{near}\"?"),
         None => format!("known here: {}", known.collect::<Vec<_>>().join(", ")),
     }
@@ -170,10 +174,10 @@ impl IniEntry<'_> {
     }
 
     /// The value as a whole number from `least` to `most`.
-    pub fn number(&self, least: i64, most: i64) -> Result<i64, ConfigError> {
+    pub fn number(&self, min: i64, max: i64) -> Result<i64, ConfigError> {
         let number = self.value.as_ref().and_then(|value| value.parse::<i64>().ok());
-        let number = number.filter(|number| (least..=most).contains(number));
-        number.ok_or_else(|| self.must_be(&format!("a whole number from {least} to {most}")))
+        let number = number.filter(|number| (min..=max).contains(number));
+        number.ok_or_else(|| self.must_be(&format!("a whole number from {min} to {max}")))
     }
 
     /// The value as a boolean; a key without a value is true.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// One member with its addresses, each as `host:port`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct MemberConfig {
     pub id: NodeId,
     pub peer: String,
     pub client: String,
@@ -28,40 +28,40 @@ pub struct Listen {
     pub metrics: Option<String>,
 }
 
-impl Default for Member {
+impl Default for MemberConfig {
     fn default() -> Self {
         let (peer, client, http, etcd, metrics, listen) = Default::default();
         Self { id: NodeId(0), peer, client, http, etcd, metrics, listen }
     }
 }
 
-impl Member {
+impl MemberConfig {
     /// The addresses that others connect to.
     fn addresses(&self) -> impl Iterator<Item = &String> {
         [&self.peer, &self.client].into_iter().chain(&self.http).chain(&self.etcd).chain(&self.metrics)
     }
 
-    /// The address on which it accepts clients.
+    /// The listen address for clients.
     pub fn listens_for_clients(&self) -> &String {
         self.listen.client.as_ref().unwrap_or(&self.client)
     }
 
-    /// Where it listens for its `http` address, if it has one.
+    /// The listen address for `http`, if configured.
     pub fn listens_for_http(&self) -> Option<&String> {
         self.listen.http.as_ref().or(self.http.as_ref())
     }
 
-    /// Where it listens for its `etcd` address, if it has one.
+    /// The listen address for `etcd`, if configured.
     pub fn listens_for_etcd(&self) -> Option<&String> {
         self.listen.etcd.as_ref().or(self.etcd.as_ref())
     }
 
-    /// Where it listens for its `metrics` address, if it has one.
+    /// The listen address for `metrics`, if configured.
     pub fn listens_for_metrics(&self) -> Option<&String> {
         self.listen.metrics.as_ref().or(self.metrics.as_ref())
     }
 
-    /// All addresses that it listens on.
+    /// All listen addresses of the member.
     pub fn listens(&self) -> impl Iterator<Item = &String> {
         let peer = self.listen.peer.as_ref().unwrap_or(&self.peer);
         let others =
@@ -71,8 +71,8 @@ impl Member {
 }
 
 /// Checks that the addresses of a member are valid, and that `others` use neither them nor its id.
-pub fn check_member(member: &Member, others: &[Member]) -> Result<(), String> {
-    let Member { id, peer, client, http, etcd, metrics, .. } = member;
+pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<(), String> {
+    let MemberConfig { id, peer, client, http, etcd, metrics, .. } = member;
     for address in member.addresses() {
         check_address(address)?;
         if let Some(other) = others.iter().find(|other| other.addresses().any(|taken| taken == address)) {
@@ -94,7 +94,7 @@ pub fn check_member(member: &Member, others: &[Member]) -> Result<(), String> {
 }
 
 /// Checks the listen addresses of one member. Other members may have the same ones, on other machines.
-pub fn check_listen(member: &Member) -> Result<(), String> {
+pub fn check_listen(member: &MemberConfig) -> Result<(), String> {
     let all: Vec<&String> = member.listens().collect();
     for (index, address) in all.iter().enumerate() {
         check_address(address)?;
@@ -107,9 +107,9 @@ pub fn check_listen(member: &Member) -> Result<(), String> {
 
 /// The addresses that members advertise. Nobody can connect to a wildcard address such as 0.0.0.0, so
 /// those are left out.
-pub fn addresses(members: &[Member]) -> BTreeMap<NodeId, Addresses> {
+pub fn addresses(members: &[MemberConfig]) -> BTreeMap<NodeId, Addresses> {
     let advertised = |address: Option<&String>| address.filter(|address| !is_wildcard(address)).cloned();
-    let of = |Member { id, peer, client, etcd, .. }: &Member| {
+    let of = |MemberConfig { id, peer, client, etcd, .. }: &MemberConfig| {
         (
             *id,
             Addresses {

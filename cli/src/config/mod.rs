@@ -17,7 +17,7 @@ mod values;
 
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
-pub use members::{Listen, Member};
+pub use members::{Listen, MemberConfig};
 pub use settings::{changeable_keys, cluster_values, parse_change};
 pub use values::to_json;
 
@@ -34,7 +34,7 @@ use std::path::Path;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterFile {
     /// Sorted by id.
-    pub members: Vec<Member>,
+    pub members: Vec<MemberConfig>,
     /// The replicated settings, which all members must agree on.
     pub configuration: Configuration,
     /// The settings of each member, except for durability and client limits.
@@ -42,16 +42,16 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// Limits of one member for all its clients together.
     pub limits: ClientLimits,
-    /// The quota. `None` stands for a share of the memory.
+    /// The storage quota. `None` means a quarter of the memory limit.
     pub max_state_bytes: Option<u64>,
-    /// The files with which the `etcd` address speaks TLS.
+    /// The TLS files of the `etcd` address.
     pub tls: Option<TlsFiles>,
     pub etcd_version: Version,
     pub replace: Replace,
     pub replace_after: Span,
 }
 
-/// Who decides that an empty data directory replaces a lost disk.
+/// Whether an empty data directory replaces a lost disk automatically, or only on an operator's command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Replace {
     Manual,
@@ -78,13 +78,13 @@ impl Default for ClusterFile {
     }
 }
 
-/// Default port of the first member for the other members; the next member has the next port.
+/// Default peer port of the first member; further members use consecutive ports.
 pub const PEER_PORT: u16 = 8090;
 /// Default port of the first member for clients.
 pub const CLIENT_PORT: u16 = 8080;
 /// Port of the first member for HTTP in generated configurations.
 pub const HTTP_PORT: u16 = 12345;
-/// Port where clients of etcd look for it.
+/// The default port of etcd clients.
 pub const ETCD_PORT: u16 = 2379;
 
 impl ClusterFile {
@@ -207,13 +207,13 @@ impl ClusterFile {
                 && self.member(*id).is_none_or(|listed| listed.client != client)
             {
                 self.members.retain(|listed| listed.id == me || listed.id != *id && listed.peer != peer);
-                self.members.push(Member { id: *id, peer, client, ..Member::default() });
+                self.members.push(MemberConfig { id: *id, peer, client, ..MemberConfig::default() });
             }
         }
         self.members.sort_by_key(|member| member.id);
     }
 
-    pub fn member(&self, id: NodeId) -> Option<&Member> {
+    pub fn member(&self, id: NodeId) -> Option<&MemberConfig> {
         self.members.iter().find(|member| member.id == id)
     }
 }

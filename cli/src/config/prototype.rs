@@ -139,7 +139,7 @@ const KNOWN: [SectionKeys; 10] = [
 impl Translation {
     /// Parses `text`. `file` is its name in errors.
     fn new(file: &str, text: &str) -> Result<Self, ConfigError> {
-        let wrong = |message: &str| ConfigError { file: file.to_owned(), line: None, message: message.to_owned() };
+        let invalid = |message: &str| ConfigError { file: file.to_owned(), line: None, message: message.to_owned() };
         let entries = ini::read(file, text, &KNOWN)?;
         let mut translation = Self::default();
         translation.members(&entries)?;
@@ -148,9 +148,11 @@ impl Translation {
             let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?.join(",");
             if !endpoints.is_empty() {
                 let option = format!("--endpoints {endpoints}");
-                return Err(wrong(&format!("this file only lists client addresses; use an option instead: {option}")));
+                return Err(invalid(&format!(
+                    "this file only lists client addresses; use an option instead: {option}"
+                )));
             }
-            return Err(wrong(
+            return Err(invalid(
                 "no servers are listed; [servers] needs address = ip:peerport:clientport for each server. A file of \
                  addresses and a file of settings can be joined: cat addresses.conf server.conf > both.conf",
             ));
@@ -228,7 +230,7 @@ impl Translation {
             table.push(Line { text: format!("{key} = {value}"), from: entry.line });
         };
         let switch = || entry.switch().map(|on| on.to_string());
-        let count = |least: i64| entry.number(least, i64::MAX).map(|number| number.to_string());
+        let count = |min: i64| entry.number(min, i64::MAX).map(|number| number.to_string());
         match entry.key {
             "DelegateReplication" => add(&mut self.node, "delegate", quoted(delegate(entry)?)),
             "QuorumSystem" => add(&mut self.cluster, "quorum", quoted(entry.text()?)),
@@ -271,7 +273,7 @@ impl Translation {
         let text = match (entry.number(0, 1 << 20)?, waits) {
             (0, true) => return Err(entry.must_be("from 1 to 1048576 if BatchInterval is set")),
             (0, false) => "# MaxBatch = 0 had no effect without a BatchInterval".to_owned(),
-            (most, _) => format!("max_batch = {most}"),
+            (max, _) => format!("max_batch = {max}"),
         };
         self.node.push(Line { text, from: entry.line });
         Ok(())
@@ -288,8 +290,8 @@ fn peer_and_client(address: &str) -> Option<(String, String)> {
 }
 
 fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
-    let most = iosdb_core::MEMBERS_MAX as i64;
-    Ok(match entry.number(-1, most)? {
+    let max = iosdb_core::MEMBERS_MAX as i64;
+    Ok(match entry.number(-1, max)? {
         -1 => "forwarder".to_owned(),
         0 => "none".to_owned(),
         members => members.to_string(),
@@ -361,8 +363,8 @@ PersistenceMode = osync
         assert!(draft.index_exclusivity && draft.implicit_commit);
         assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
         assert_eq!(file.persistence, Persistence::Odsync);
-        let places: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();
-        assert_eq!(places, [("10.0.0.1:8090", "10.0.0.1:8080"), ("[::1]:8091", "[::1]:8081")]);
+        let addresses: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();
+        assert_eq!(addresses, [("10.0.0.1:8090", "10.0.0.1:8080"), ("[::1]:8091", "[::1]:8081")]);
 
         expect![[r#"
             [cluster]

@@ -5,7 +5,7 @@
 //! `UPDATE_EXPECT=1 cargo test -p iosdb reference` rewrites the reference.
 
 use super::{
-    ClusterFile, Member, Replace,
+    ClusterFile, MemberConfig, Replace,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
 };
 use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
@@ -19,7 +19,7 @@ pub(super) struct Draft {
     pub file: ClusterFile,
     pub cluster: ConfigurationDraft,
     /// The `[[member]]` that is being read.
-    pub member: Member,
+    pub member: MemberConfig,
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub client_ca: Option<PathBuf>,

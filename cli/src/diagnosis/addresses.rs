@@ -1,17 +1,17 @@
-//! Checks that the addresses of members lead to them, and that the configurations of all members name the same.
+//! Checks that members are reachable at their addresses, and that all configurations agree on them.
 
 use super::{
-    Problem, Subject,
+    Diagnosis, Subject,
     advice::{Advice, restart, start},
 };
 use crate::{
-    members::Member,
+    members::PolledMember,
     shell_commands::{find_listener, quoted},
 };
 use iosdb_core::{NodeId, message::Report};
 use iosdb_server::conditions::LISTENS_ON_LOOPBACK;
 
-pub(super) const DIFFER: &str = "addresses-differ";
+pub(super) const ADDRESSES_DIFFER: &str = "addresses-differ";
 
 /// An address that differs between this member's configuration and those of most others.
 struct Difference<'a> {
@@ -23,39 +23,39 @@ struct Difference<'a> {
     others: &'a str,
 }
 
-/// Different addresses that keep members from each other, or clients from this member.
-pub(super) fn harmful(subject: &Subject<'_>) -> Option<Problem> {
+/// An address mismatch that prevents peers or clients from connecting.
+pub(super) fn harmful(subject: &Subject<'_>) -> Option<Diagnosis> {
     describe(subject).filter(|_| is_harmful(subject))
 }
 
-/// Different addresses that do no harm yet.
-pub(super) fn harmless(subject: &Subject<'_>) -> Option<Problem> {
+/// An address mismatch that has no effect yet.
+pub(super) fn harmless(subject: &Subject<'_>) -> Option<Diagnosis> {
     describe(subject).filter(|_| !is_harmful(subject))
 }
 
 /// The member listens where other machines cannot reach it, and lacks a link to one of them.
-pub(super) fn harmful_loopback(subject: &Subject<'_>) -> Option<Problem> {
+pub(super) fn harmful_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     loopback(subject).filter(|_| !subject.missing().is_empty())
 }
 
-/// The same while it has all links, because it could connect to the others.
-pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Problem> {
+/// The member listens on a loopback address, but has all links through its outgoing connections.
+pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     loopback(subject).filter(|_| subject.missing().is_empty())
 }
 
-fn loopback(subject: &Subject<'_>) -> Option<Problem> {
+fn loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     let address = subject.report.host.loopback.as_ref()?;
-    let what = LISTENS_ON_LOOPBACK.describe(subject.report)?;
+    let description = LISTENS_ON_LOOPBACK.describe(subject.report)?;
     let first = format!(
         "correct its name in /etc/hosts there, or set listen_peer = \"0.0.0.0:{}\" and listen_client likewise in {}",
         address.rsplit_once(':')?.1,
         subject.file()
     );
-    Some((what, restart(subject.member).after(&first)))
+    Some((description, restart(subject.member).after(&first)))
 }
 
-/// Another kind of port answers at the address.
-pub(super) fn wrong_port(member: &Member, error: &str) -> Option<Problem> {
+/// Detects an endpoint that is not a client port.
+pub(super) fn wrong_port(member: &PolledMember, error: &str) -> Option<Diagnosis> {
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next = if member.node.is_some() {
         let mut next = start(member).after("if its `client` address is right, find the process there and stop it");
@@ -68,7 +68,7 @@ pub(super) fn wrong_port(member: &Member, error: &str) -> Option<Problem> {
 }
 
 /// Advice for a member that others reach, while this machine cannot connect to its port for clients.
-pub(super) fn unreachable(member: &Member) -> Advice {
+pub(super) fn unreachable(member: &PolledMember) -> Advice {
     let host = member.endpoint.rsplit_once(':').map_or("", |(host, _)| host);
     let mut text = format!("check that it listens on {} (`ss -ltn` there), and the firewalls", member.endpoint);
     if member.endpoint.parse::<std::net::SocketAddr>().is_err() {
@@ -80,14 +80,15 @@ pub(super) fn unreachable(member: &Member) -> Advice {
     text.into()
 }
 
-/// Whether different addresses explain that `subject` has no connection to `peer`.
-pub(super) fn explain_silence(subject: &Subject<'_>, peer: NodeId) -> bool {
+/// Whether an address mismatch explains why `subject` has no connection to `peer`.
+pub(super) fn explain_missing_link(subject: &Subject<'_>, peer: NodeId) -> bool {
     let mut reports = subject.others().filter(|other| other.status.node == peer);
     reports.any(|other| other.host.peer_addresses != subject.report.host.peer_addresses)
 }
 
 fn is_harmful(subject: &Subject<'_>) -> bool {
-    let misleads_clients = |at: &Difference<'_>| at.key == "client" && at.node == subject.status.node;
+    let misleads_clients =
+        |difference: &Difference<'_>| difference.key == "client" && difference.node == subject.status.node;
     !subject.missing().is_empty() || differences(subject).iter().any(misleads_clients)
 }
 
@@ -102,26 +103,28 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     let maps = [("peer", peers(subject.report), peers(other)), ("client", clients(subject.report), clients(other))];
     let all = maps.into_iter().flat_map(|(key, own, others)| {
         own.iter().filter_map(move |(node, own)| {
-            Some(Difference { key, node: *node, own, others: others.get(node).filter(|at| *at != own)? })
+            Some(Difference { key, node: *node, own, others: others.get(node).filter(|address| *address != own)? })
         })
     });
     all.collect()
 }
 
-fn describe(subject: &Subject<'_>) -> Option<Problem> {
+fn describe(subject: &Subject<'_>) -> Option<Diagnosis> {
     let differences = differences(subject);
     let list = |address: fn(&Difference<'_>) -> String| {
-        let all = differences.iter().map(|at| format!("{} = \"{}\" for member {}", at.key, address(at), at.node.0));
+        let all = differences.iter().map(|difference| {
+            format!("{} = \"{}\" for member {}", difference.key, address(difference), difference.node.0)
+        });
         all.collect::<Vec<_>>().join(", ")
     };
     if differences.is_empty() {
         return None;
     }
     let file = subject.file();
-    let what = format!(
+    let description = format!(
         "its addresses differ from those in the configurations of other members: {}",
-        list(|at| at.own.to_owned())
+        list(|difference| difference.own.to_owned())
     );
-    let first = format!("write {} into {file}", list(|at| at.others.to_owned()));
-    Some((what, restart(subject.member).after(&first)))
+    let first = format!("write {} into {file}", list(|difference| difference.others.to_owned()));
+    Some((description, restart(subject.member).after(&first)))
 }

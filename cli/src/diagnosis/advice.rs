@@ -2,7 +2,7 @@
 
 use super::statuses;
 use crate::{
-    members::Member,
+    members::PolledMember,
     shell_commands::{is_service, quoted},
 };
 
@@ -29,7 +29,7 @@ impl Advice {
 }
 
 /// Advice to start a stopped member.
-pub fn start(member: &Member) -> Advice {
+pub fn start(member: &PolledMember) -> Advice {
     match (&member.start, member.node) {
         (Some(start), _) => {
             Advice { text: format!("start it again{}", member.on_machine()), commands: vec![start.command()] }
@@ -47,7 +47,7 @@ pub fn start(member: &Member) -> Advice {
 }
 
 /// Advice to restart a running member.
-pub fn restart(member: &Member) -> Advice {
+pub fn restart(member: &PolledMember) -> Advice {
     let Some(start) = &member.start else { return "restart it".into() };
     let command = match start.command() {
         command if is_service(&command) && command.contains(" restart ") => command,
@@ -58,7 +58,7 @@ pub fn restart(member: &Member) -> Advice {
 
 /// Advice to run a member whose data is lost with an empty directory, which joins the cluster of the members that
 /// answer. If these still wait for the bootstrap, there is nothing to join.
-pub fn replace(member: &Member, all: &[Member]) -> Advice {
+pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
         return format!(
@@ -85,7 +85,7 @@ pub fn replace(member: &Member, all: &[Member]) -> Advice {
 }
 
 /// [`replace`] as a clause with the command in it, for a finding whose own commands are for a likelier cause.
-pub fn replace_in_words(member: &Member, all: &[Member]) -> String {
+pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     let Advice { text, commands } = replace(member, all);
     // The finding names the machine already.
     let text = text.replacen(&member.on_machine(), "", 1);
@@ -93,7 +93,7 @@ pub fn replace_in_words(member: &Member, all: &[Member]) -> String {
 }
 
 /// The client address of another member that answers, as a word for a shell.
-pub fn running(member: &Member, all: &[Member]) -> String {
+pub fn running(member: &PolledMember, all: &[PolledMember]) -> String {
     let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
     running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint))
 }

@@ -1,8 +1,8 @@
-//! The next step for each of the [conditions](iosdb_server::conditions) that a member sees by itself.
+//! The next step for each of the [conditions](iosdb_server::conditions) that a member detects locally.
 
 use super::{
     Subject,
-    advice::{Advice, replace, replace_in_words, restart, running},
+    advice::{Advice, replace, replace_inline, restart, running},
 };
 use crate::{members::leader_of, shell_commands::quoted};
 use iosdb_core::message::{Report, Storage};
@@ -13,7 +13,7 @@ const CONTINUES: &str = "the member continues by itself";
 
 pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
     let put_back = format!("if {} was moved or unmounted, put it back, and {CONTINUES}", subject.data());
-    if !others_go_on(subject) {
+    if !has_writable_leader(subject) {
         let save = format!("ios ls --read stale --endpoints {} -o json", quoted(&subject.member.endpoint));
         let text = format!("do not stop it: its memory may hold the last copy; {put_back}. Else save the data first");
         return format!("{text}: `{save}`").into();
@@ -25,7 +25,7 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
 }
 
 /// Whether another member leads and can write. It would not lead without a quorum that stores its writes.
-fn others_go_on(subject: &Subject<'_>) -> bool {
+fn has_writable_leader(subject: &Subject<'_>) -> bool {
     let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.all, cluster));
     let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
     report.is_some_and(|report| report.host.storage == Storage::Writable)
@@ -101,7 +101,7 @@ pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
     format!(
         "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
          disk; {}",
-        replace_in_words(subject.member, subject.all)
+        replace_inline(subject.member, subject.all)
     )
     .into()
 }

@@ -1,9 +1,9 @@
 //! Members of a healthy cluster of two, for tests that then change one report.
 
-use crate::members::{Member, StartInfo};
+use crate::members::{PolledMember, StartInfo};
 use iosdb_core::{
     ClusterId, Incarnation, Index, NodeId, Revision, Span, Time, View,
-    message::{Filled, Host, Launch, Report, Role, Status},
+    message::{Host, Launch, Report, Role, Status, Utilization},
 };
 
 fn endpoint(id: u8) -> String {
@@ -21,7 +21,7 @@ fn launch(id: u8) -> Launch {
     }
 }
 
-pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> Member {
+pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     let nodes = vec![NodeId(0), NodeId(1)];
     let status = Status {
         node: NodeId(id),
@@ -47,7 +47,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> Member {
         uptime: Span::secs(100),
         durable: true,
         sync_p99: Span::micros(500),
-        disk: Filled { used: 90 << 30, limit: 100 << 30 },
+        disk: Utilization { used: 90 << 30, limit: 100 << 30 },
         ..Host::default()
     };
     let launches = [(NodeId(id), launch(id))].into();
@@ -55,33 +55,33 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> Member {
     let mut report = Report {
         status,
         client_addresses,
-        queued: Filled::default(),
-        kept: Filled::default(),
-        kept_bytes: Filled::default(),
+        queued: Utilization::default(),
+        kept: Utilization::default(),
+        kept_bytes: Utilization::default(),
         lag: Some(0),
         usage: Default::default(),
         launches,
         host,
     };
     change(&mut report);
-    Member {
+    PolledMember {
         endpoint: endpoint(id),
         node: Some(NodeId(id)),
         answer: Ok(report),
         took: Span::millis(1),
-        ahead_ns: 0,
+        clock_offset_ns: 0,
         is_connected: true,
         start: Some(StartInfo { launch: launch(id), is_here: true, is_blank: false }),
     }
 }
 
-pub fn silent(id: u8) -> Member {
-    Member {
+pub fn silent(id: u8) -> PolledMember {
+    PolledMember {
         endpoint: endpoint(id),
         node: Some(NodeId(id)),
         answer: Err("refused".to_owned()),
         took: Span::ZERO,
-        ahead_ns: 0,
+        clock_offset_ns: 0,
         is_connected: false,
         start: Some(StartInfo { launch: launch(id), is_here: true, is_blank: false }),
     }

@@ -1,13 +1,18 @@
 //! Findings as text: a paragraph for people, a line for scripts.
 
 use super::Finding;
-use crate::members::Member;
+use crate::members::PolledMember;
 
 impl Finding {
     /// Several lines for people: the member, the problem, the next step and its commands.
-    pub fn paragraph(&self, members: &[Member]) -> String {
-        let mut text =
-            format!("{:<5}  {}: {}\n       {}", self.urgency(), self.subject(members), self.what, self.next_step);
+    pub fn paragraph(&self, members: &[PolledMember]) -> String {
+        let mut text = format!(
+            "{:<5}  {}: {}\n       {}",
+            self.urgency(),
+            self.subject(members),
+            self.description,
+            self.next_step
+        );
         if !self.commands.is_empty() {
             text.push(':');
         }
@@ -16,8 +21,8 @@ impl Finding {
     }
 
     /// One line for scripts.
-    pub fn sentence(&self, members: &[Member]) -> String {
-        format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.what, self.advice())
+    pub fn sentence(&self, members: &[PolledMember]) -> String {
+        format!("{} {}: {}; {}", self.urgency(), self.subject(members), self.description, self.advice())
     }
 
     /// The next step with its commands, in one line.
@@ -30,10 +35,10 @@ impl Finding {
     }
 
     fn urgency(&self) -> &'static str {
-        if self.now { "wrong" } else { "soon" }
+        if self.is_current { "wrong" } else { "soon" }
     }
 
-    fn subject(&self, members: &[Member]) -> String {
+    fn subject(&self, members: &[PolledMember]) -> String {
         match self.member.map(|position| &members[position]) {
             None => "cluster".to_owned(),
             Some(member) => format!("{} at {}", member.name(), member.endpoint),

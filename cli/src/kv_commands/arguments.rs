@@ -289,7 +289,7 @@ impl Prefix {
     }
 
     /// Like [`Self::of`], for a command whose argument is a prefix anyway.
-    pub fn always<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], CommandError> {
+    pub fn required<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], CommandError> {
         match self.of(argument)? {
             None if self.as_prefix.is_some() => Err(CommandError::new(
                 Exit::Usage,

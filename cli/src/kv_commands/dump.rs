@@ -3,8 +3,8 @@
 //! An import checks the whole file before it writes anything.
 
 use super::{
-    ask_again,
-    lists::{DELETED_TOGETHER, Pages, delete_keys, found_in},
+    ask_until_results,
+    lists::{DELETE_BATCH, Pages, delete_keys, found_in},
     outcome_of, outcomes_of,
 };
 use crate::{
@@ -35,10 +35,10 @@ use std::{
 
 /// Maximum number of keys in one request of an import. Each may need a deletion besides. The help of `ios import` names
 /// this number.
-const WRITTEN_TOGETHER: usize = 500;
-/// Maximum bytes in one request of an import, exceeded by the last key. A member accepts half as much again.
+const IMPORT_BATCH: usize = 500;
+/// Maximum bytes in one request of an import, exceeded by the last key. A member accepts 1.5 times this size.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The longest line. The longest value has a quarter of it, even if each byte needs six characters.
+/// The maximum line length. The largest value needs a quarter of it, even if each byte is escaped as six characters.
 const LINE_MAX: u64 = 8 << 20;
 
 // ---- Export.
@@ -55,10 +55,10 @@ pub fn export(
     let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
     let (mut keys, mut ended) = (0_u64, 0_u64);
     let mut ttls = BTreeMap::new();
-    let mut has_begun = false;
+    let mut has_started = false;
     while let Some(reply) = pages.next(connection)? {
         let mut text = String::new();
-        if !std::mem::replace(&mut has_begun, true) {
+        if !std::mem::replace(&mut has_started, true) {
             text = export::first_line(cluster, pages.revision, prefix);
         }
         for pair in found_in(&reply)?.pairs.items() {
@@ -133,13 +133,13 @@ struct Fields {
 }
 
 /// The first line.
-struct Head {
+struct ExportHeader {
     revision: Revision,
     prefix: Vec<u8>,
 }
 
 /// The line of a key.
-struct Entry {
+struct ExportEntry {
     key: Vec<u8>,
     value: Vec<u8>,
     lease: Option<(LeaseId, Span)>,
@@ -159,13 +159,13 @@ fn bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8
     }
 }
 
-/// An export that is read from its beginning to its end.
+/// A sequential reader of an export.
 struct Reader<'f> {
     input: BufReader<&'f File>,
     name: String,
     /// Number of the last line.
     line: u64,
-    head: Head,
+    head: ExportHeader,
     /// Keys read so far.
     keys: u64,
     last: Option<Vec<u8>>,
@@ -175,47 +175,50 @@ impl<'f> Reader<'f> {
     /// Reads the first line.
     fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
-        let head = Head { revision: Revision(0), prefix: Vec::new() };
+        let head = ExportHeader { revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();
         let mut reader = Self { input: BufReader::new(file), name, line: 0, head, keys: 0, last: None };
         let text = reader.line()?;
         if backup::Head::parse(&text).is_some() {
-            return Err(reader.wrong("this is a backup, which bootstraps a new cluster: see `ios restore --help`"));
+            return Err(
+                reader.error_at_line("this is a backup, which bootstraps a new cluster: see `ios restore --help`")
+            );
         }
         let fields = reader.fields(&text)?;
         if fields.format.as_deref() != Some(FORMAT) {
-            return Err(reader.wrong(&format!("the first line of an export has \"format\":\"{FORMAT}\"")));
+            return Err(reader.error_at_line(&format!("the first line of an export has \"format\":\"{FORMAT}\"")));
         }
-        let prefix = bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.wrong(&why))?;
-        let revision = Revision(fields.revision.ok_or_else(|| reader.wrong("there is no revision"))?);
-        encode(&[Operation::Raise { revision }]).map_err(|error| reader.wrong(&error.to_string()))?;
-        reader.head = Head { revision, prefix };
+        let prefix = bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
+        let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
+        encode(&[Operation::Raise { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
+        reader.head = ExportHeader { revision, prefix };
         Ok(reader)
     }
 
     /// Reads the next key. `None` after the last one, if the file is complete.
-    fn next(&mut self) -> Result<Option<Entry>, CommandError> {
+    fn next(&mut self) -> Result<Option<ExportEntry>, CommandError> {
         let fields = self.line().and_then(|text| self.fields(&text))?;
         if let Some(keys) = fields.keys {
             if keys != self.keys {
-                return Err(
-                    self.wrong(&format!("there should be {keys} keys before this line, but there are {}", self.keys))
-                );
+                return Err(self.error_at_line(&format!(
+                    "there should be {keys} keys before this line, but there are {}",
+                    self.keys
+                )));
             }
-            let is_over = self.text()?.is_none();
-            return if is_over {
+            let is_at_end = self.text()?.is_none();
+            return if is_at_end {
                 Ok(None)
             } else {
-                Err(self.wrong("the line before this one is the last of an export"))
+                Err(self.error_at_line("the line before this one is the last of an export"))
             };
         }
-        let entry = self.entry(fields).map_err(|why| self.wrong(&why))?;
+        let entry = self.entry(fields).map_err(|why| self.error_at_line(&why))?;
         self.keys += 1;
         self.last = Some(entry.key.clone());
         Ok(Some(entry))
     }
 
-    fn entry(&self, fields: Fields) -> Result<Entry, String> {
+    fn entry(&self, fields: Fields) -> Result<ExportEntry, String> {
         let key = bytes("key", fields.key, fields.key_hex)?;
         let value = bytes("value", fields.value, fields.value_hex)?;
         let limits = Limits::default();
@@ -237,7 +240,7 @@ impl<'f> Reader<'f> {
             }
             _ => return Err("a lease needs both lease and ttl_ns".to_owned()),
         };
-        Ok(Entry { key, value, lease })
+        Ok(ExportEntry { key, value, lease })
     }
 
     /// Reads the next line. Fails at the end of the file.
@@ -251,7 +254,7 @@ impl<'f> Reader<'f> {
     }
 
     fn fields(&self, text: &[u8]) -> Result<Fields, CommandError> {
-        serde_json::from_slice(text).map_err(|error| self.wrong(&error.to_string()))
+        serde_json::from_slice(text).map_err(|error| self.error_at_line(&error.to_string()))
     }
 
     /// Reads the next line. `None` at the end of the file.
@@ -264,12 +267,12 @@ impl<'f> Reader<'f> {
         }
         self.line += 1;
         if text.len() as u64 == LINE_MAX {
-            return Err(self.wrong(&format!("the line is longer than {LINE_MAX} bytes")));
+            return Err(self.error_at_line(&format!("the line is longer than {LINE_MAX} bytes")));
         }
         Ok(Some(text))
     }
 
-    fn wrong(&self, why: &str) -> CommandError {
+    fn error_at_line(&self, why: &str) -> CommandError {
         CommandError::new(Exit::NotDone, format!("{}:{}: {why}", self.name, self.line))
     }
 }
@@ -318,11 +321,11 @@ pub fn import(
     let mut reader = Reader::open(&file, path)?;
     let (revision, leases) = (Revision(0), BTreeMap::new());
     let mut import = Import { connection, written: 0, deleted: 0, has_lost_results: false, revision, leases };
-    import.run(&mut reader, replace).map_err(|failure| {
+    import.run(&mut reader, replace).map_err(|error| {
         let Import { written, .. } = import;
-        let exit = if failure.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
+        let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let advice = "nothing is lost if you import the file again";
-        CommandError::new(exit, format!("{written} of {all} keys were written, then this failed: {failure}; {advice}"))
+        CommandError::new(exit, format!("{written} of {all} keys were written, then this failed: {error}; {advice}"))
     })?;
     let Import { written, deleted, revision, .. } = import;
     if replace && import.has_lost_results {
@@ -342,9 +345,9 @@ pub fn import(
     Ok(Exit::Ok)
 }
 
-fn not_done(mut failure: CommandError) -> CommandError {
-    failure.message = format!("nothing was written: {}", failure.message);
-    failure
+fn not_done(mut error: CommandError) -> CommandError {
+    error.message = format!("nothing was written: {}", error.message);
+    error
 }
 
 struct Import<'c> {
@@ -361,27 +364,27 @@ struct Import<'c> {
 
 impl Import<'_> {
     fn run(&mut self, reader: &mut Reader<'_>, replace: bool) -> Result<(), CommandError> {
-        // So no revision up to that of the export is given out a second time.
+        // Raises the revision, so that no revision of the export is reused.
         self.send(&request(&[Operation::Raise { revision: reader.head.revision }]))?;
         let prefix = reader.head.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
         let mut next = prefix.clone();
         loop {
-            let (entries, are_last) = read_some(reader)?;
+            let (entries, are_last) = read_batch(reader)?;
             self.renew(&entries)?;
             let mut batch = Vec::new();
-            for Entry { key, value, lease } in &entries {
+            for ExportEntry { key, value, lease } in &entries {
                 if replace {
                     let between = Keys::Between(&next, key);
-                    Operation::Delete { keys: between, limit: DELETED_TOGETHER, previous: false }.encode(&mut batch);
+                    Operation::Delete { keys: between, limit: DELETE_BATCH, previous: false }.encode(&mut batch);
                 }
                 let lease = lease.map_or(LeaseId::NONE, |(lease, _)| self.leases[&lease]);
                 Operation::put_with_lease(key, value, lease).encode(&mut batch);
                 next = [&key[..], b"\0"].concat();
             }
             if are_last && replace {
-                Operation::Delete { keys: range.starting_at(&next), limit: DELETED_TOGETHER, previous: false }
+                Operation::Delete { keys: range.starting_at(&next), limit: DELETE_BATCH, previous: false }
                     .encode(&mut batch);
             }
             if !batch.is_empty() {
@@ -410,13 +413,13 @@ impl Import<'_> {
     }
 
     fn ask(&mut self, request: &Bytes) -> Result<Answer, CommandError> {
-        let (answer, has_lost) = ask_again(self.connection, Access::Write, request)?;
+        let (answer, has_lost) = ask_until_results(self.connection, Access::Write, request)?;
         self.has_lost_results |= has_lost;
         Ok(answer)
     }
 
-    /// Finds a new lease for each one of these entries, with its whole time left.
-    fn renew(&mut self, entries: &[Entry]) -> Result<(), CommandError> {
+    /// Refreshes or grants the replacement of each lease in these entries, so that it has its full TTL.
+    fn renew(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (old, new): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();
@@ -443,10 +446,10 @@ impl Import<'_> {
     }
 }
 
-/// Reads the entries for one request, and tells whether they are the last ones.
-fn read_some(reader: &mut Reader<'_>) -> Result<(Vec<Entry>, bool), CommandError> {
+/// Reads the entries for one request, and returns whether they are the last ones.
+fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), CommandError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    while entries.len() < WRITTEN_TOGETHER && bytes < REQUEST_BYTES {
+    while entries.len() < IMPORT_BATCH && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
         // The deletion of keys before this one names two more keys.
         bytes += 3 * entry.key.len() + entry.value.len();

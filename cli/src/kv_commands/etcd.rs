@@ -8,7 +8,7 @@
 //! If a compaction or a broken connection hides changes from the watch, another copy finds them.
 //!
 //! The revisions of Ios begin far above those of etcd, and older ones are compacted. So a client that switches with a
-//! revision of etcd in its memory gets an error and reads again. It cannot take a key for unchanged by mistake.
+//! cached etcd revision gets an error and reads again, and never mistakes a key for unchanged.
 
 mod export;
 mod client;
@@ -16,7 +16,7 @@ mod stream;
 
 pub use export::export;
 
-use super::{arguments::Etcd, ask_again, lists::found_in, outcome_of};
+use super::{arguments::Etcd, ask_until_results, lists::found_in, outcome_of};
 use crate::{
     connection::{Answer, Connection},
     exit::{CommandError, Exit},
@@ -49,7 +49,8 @@ use std::{
     time::Duration,
 };
 
-/// The distance between the revisions of etcd and those of Ios. Etcd cannot make as many during an import.
+/// The distance between the revisions of etcd and those of Ios. etcd cannot create this many revisions during an
+/// import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
 /// Changes of several revisions are written together up to this many bytes.
 const BATCH_BYTES: usize = 400 << 10;
@@ -59,7 +60,7 @@ const OPERATION_BYTES: usize = 32;
 const REFRESH_BATCH: usize = 10_000;
 /// The longest time between two reads of the leases of etcd.
 const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
-/// How long nothing may be written to etcd before the end.
+/// How long etcd must receive no writes before the import finishes.
 const QUIET_PERIOD: Span = Span::secs(1);
 /// How often the stores are compared, at the beginning and at the end, before the import gives up.
 const COMPARISONS_MAX: usize = 5;
@@ -72,9 +73,9 @@ type Changes = BTreeMap<Bytes, KeyState>;
 
 /// Why copying or following has failed.
 enum CopyError {
-    /// Something is missing: a compacted revision, or a lease that has ended in Ios only. Another copy finds it.
+    /// The copy is stale: a revision was compacted, or a lease has expired in Ios only. Another copy repairs this.
     Stale,
-    /// A server does not answer. Another attempt may help.
+    /// A server is unreachable. A retry may succeed.
     Unreachable(CommandError),
     Fatal(CommandError),
 }
@@ -89,10 +90,10 @@ impl From<CallError> for CopyError {
 }
 
 impl CopyError {
-    fn failure(self) -> CommandError {
+    fn into_command_error(self) -> CommandError {
         match self {
             CopyError::Stale => CommandError::new(Exit::NotDone, "etcd forgets its revisions before they are copied"),
-            CopyError::Unreachable(failure) | CopyError::Fatal(failure) => failure,
+            CopyError::Unreachable(error) | CopyError::Fatal(error) => error,
         }
     }
 }
@@ -126,15 +127,15 @@ pub fn import(
 ) -> Result<Exit, CommandError> {
     let tls = stream::tls(url, etcd)?;
     let connect = || EtcdClient::connect(url, &tls, global.timeout).map_err(CopyError::from);
-    let source = connect().map_err(CopyError::failure)?;
+    let source = connect().map_err(CopyError::into_command_error)?;
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
     let mut import = Import { connection, source, leases, refresh_at, revision };
-    import.begin(replace).map_err(CopyError::failure)?;
-    let advice = |failure: CommandError| {
-        let why = format!("{failure}; to go on from here, repeat the command with --replace");
-        CommandError::new(failure.exit, why)
+    import.begin(replace).map_err(CopyError::into_command_error)?;
+    let advice = |error: CommandError| {
+        let why = format!("{error}; to go on from here, repeat the command with --replace");
+        CommandError::new(error.exit, why)
     };
-    let copied = import.copy_with_retries().map_err(|error| advice(error.failure()))?;
+    let copied = import.copy_with_retries().map_err(|error| advice(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
     let Copied { keys, revision, .. } = copied;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
@@ -145,11 +146,11 @@ pub fn import(
         match followed {
             Ok(()) => break,
             Err(CopyError::Stale) => {}
-            Err(CopyError::Fatal(failure)) => return Err(advice(failure)),
-            Err(CopyError::Unreachable(failure)) => {
-                if last_error != failure.message {
-                    notice(format_args!("{failure}; trying again"));
-                    last_error = failure.message;
+            Err(CopyError::Fatal(error)) => return Err(advice(error)),
+            Err(CopyError::Unreachable(error)) => {
+                if last_error != error.message {
+                    notice(format_args!("{error}; trying again"));
+                    last_error = error.message;
                 }
                 #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
                 std::thread::sleep(RECONNECT_DELAY);
@@ -160,12 +161,12 @@ pub fn import(
         }
         next = import.copy();
     }
-    let copied = import.finish().map_err(|error| advice(error.failure()))?;
+    let copied = import.finish().map_err(|error| advice(error.into_command_error()))?;
     print(global, &copied, &import)?;
     Ok(Exit::Ok)
 }
 
-/// A flag that is set by the first signal to end. The second one ends this program at once.
+/// A flag that the first SIGINT or SIGTERM sets. A second signal terminates the process immediately.
 fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
@@ -177,24 +178,25 @@ fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
 }
 
 fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), CommandError> {
-    let (Copied { revision, keys, .. }, leases, own) = (copied, import.leases.len(), import.revision);
+    let (Copied { revision, keys, .. }, leases, ios_revision) = (copied, import.leases.len(), import.revision);
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(format_args!(
             "safe to switch: both stores have the same {keys} keys and {leases} leases, \
              as of revision {revision} of etcd"
         )),
         Format::Json => line(json!({
-            "operation": "import", "keys": keys, "leases": leases, "etcd_revision": revision, "revision": own.0,
+            "operation": "import", "keys": keys, "leases": leases, "etcd_revision": revision,
+            "revision": ios_revision.0,
         })),
         Format::Table | Format::Wide => {
-            let row = vec![keys.to_string(), leases.to_string(), revision.to_string(), own.to_string()];
+            let row = vec![keys.to_string(), leases.to_string(), revision.to_string(), ios_revision.to_string()];
             data(columns(&["KEYS", "LEASES", "ETCD-REVISION", "REVISION"], &[row]).as_bytes())
         }
     }
 }
 
 impl Import<'_> {
-    /// Raises the revision of Ios, if nothing is lost there.
+    /// Raises the revision of Ios. Fails if Ios has keys and `replace` is not set.
     fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
         let all = request(&[Operation::count(Keys::ALL)]);
         let found = self.ask(Access::Read, all)?;
@@ -212,7 +214,7 @@ impl Import<'_> {
     }
 
     fn ask(&mut self, access: Access, request: Bytes) -> Result<Answer, CopyError> {
-        let (answer, _) = ask_again(self.connection, access, &request).map_err(CopyError::Unreachable)?;
+        let (answer, _) = ask_until_results(self.connection, access, &request).map_err(CopyError::Unreachable)?;
         self.revision = answer.revision;
         Ok(answer)
     }
@@ -237,22 +239,22 @@ impl Import<'_> {
         loop {
             self.sync_leases()?;
             if in_etcd.is_empty() && more {
-                let (page, is_cut) = self.source.page(&from, revision)?;
-                (in_etcd, more) = (page.into(), is_cut);
+                let (page, is_truncated) = self.source.page(&from, revision)?;
+                (in_etcd, more) = (page.into(), is_truncated);
             }
-            // Everything before this key is known of etcd.
+            // The fetched etcd pages cover all keys before this one.
             let known = in_etcd.back().filter(|_| more).map(|last| after(&last.key));
-            let (mut own, next) = self.ios_page(&from, known.as_ref())?;
+            let (mut in_ios, next) = self.ios_page(&from, known.as_ref())?;
             let end = next.or(known);
             let mut changes = Changes::new();
             while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
                 copied.keys += 1;
                 let state = state_of(&entry);
-                if own.remove(&entry.key) != Some(state.clone()) {
+                if in_ios.remove(&entry.key) != Some(state.clone()) {
                     changes.insert(entry.key, state);
                 }
             }
-            changes.extend(own.into_keys().map(|key| (key, None)));
+            changes.extend(in_ios.into_keys().map(|key| (key, None)));
             copied.changed += changes.len() as u64;
             self.write(&changes)?;
             match end {
@@ -262,15 +264,15 @@ impl Import<'_> {
         }
     }
 
-    /// The first keys in Ios from `from` on and before `end`, and the key to go on from if these are not all.
+    /// The first keys in Ios from `from` on and before `end`, and the start of the next page, if any.
     fn ios_page(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), CopyError> {
         let keys = end.map_or(Keys::From(from), |end| Keys::Between(from, end));
         let answer = self.ask(Access::Read, request(&[Operation::Range(Range::new(keys))]))?;
         let found = found_in(&answer.reply).map_err(CopyError::Fatal)?;
         let part = |part: &[u8]| answer.reply.slice_ref(part);
         let state = |value, lease| Some((part(value), lease));
-        let own = found.pairs.items().map(|pair| (part(pair.key), state(pair.value, pair.metadata.lease)));
-        Ok((own.collect(), found.more.then(|| part(found.next))))
+        let in_ios = found.pairs.items().map(|pair| (part(pair.key), state(pair.value, pair.metadata.lease)));
+        Ok((in_ios.collect(), found.more.then(|| part(found.next))))
     }
 
     /// Writes the changes of etcd as they come.
@@ -320,7 +322,7 @@ impl Import<'_> {
                 operations = 0;
             }
             match state {
-                // A lease that has ended in etcd has taken this key along, and that change follows.
+                // The lease has expired in etcd, so a delete event for this key follows.
                 Some((value, lease)) if !self.leases.contains_key(lease) => Operation::put(key, value),
                 Some((value, lease)) => Operation::put_with_lease(key, value, *lease),
                 None => Operation::delete(key),
@@ -338,7 +340,7 @@ impl Import<'_> {
                 self.leases.remove(&lease);
                 Err(CopyError::Stale)
             }
-            Ok(Reply::Refused(problem)) => Err(CopyError::Fatal(CommandError::new(Exit::NotDone, problem.to_string()))),
+            Ok(Reply::Refused(error)) => Err(CopyError::Fatal(CommandError::new(Exit::NotDone, error.to_string()))),
             _ => Ok(()),
         }
     }
@@ -355,15 +357,15 @@ impl Import<'_> {
         self.leases.retain(|lease, _| in_etcd.contains(lease));
         self.grant(in_etcd.into_iter().collect())?;
         let all: Vec<LeaseId> = self.leases.keys().copied().collect();
-        for some in all.chunks(REFRESH_BATCH) {
-            let leases = encode_list(some);
+        for chunk in all.chunks(REFRESH_BATCH) {
+            let leases = encode_list(chunk);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(Access::Write, refresh)?;
             let OperationReply::Refreshed(ttls) = outcome_of(&answer.reply).map_err(CopyError::Fatal)? else {
                 return Err(CopyError::Fatal(super::dump::unexpected()));
             };
             let ended: Vec<LeaseId> =
-                some.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO).map(|(lease, _)| *lease).collect();
+                chunk.iter().zip(ttls.items()).filter(|(_, ttl)| *ttl == Span::ZERO).map(|(lease, _)| *lease).collect();
             if !ended.is_empty() {
                 ended.iter().for_each(|lease| _ = self.leases.remove(lease));
                 return Err(CopyError::Stale);
@@ -381,7 +383,7 @@ impl Import<'_> {
         }
     }
 
-    /// Creates those of these leases that are missing in Ios, with the ids and times to live that they have in etcd.
+    /// Grants the leases that are missing in Ios, with their etcd ids and TTLs.
     fn grant(&mut self, mut leases: Vec<LeaseId>) -> Result<(), CopyError> {
         leases.retain(|lease| !self.leases.contains_key(lease));
         if leases.is_empty() {
@@ -396,7 +398,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    // ---- The end.
+    // ---- Cutover.
 
     /// Copies until a whole comparison finds no difference, and nothing is written to etcd meanwhile.
     fn finish(&mut self) -> Result<Copied, CopyError> {

@@ -19,11 +19,11 @@ use std::{
     },
 };
 
-/// The pause after the first failed run. It doubles with each further one.
+/// The backoff after the first failed run. It doubles with each further failure.
 const BACKOFF_MIN: Span = Span::secs(1);
 const BACKOFF_MAX: Span = Span::secs(60);
 
-enum Event {
+enum RunnerEvent {
     Signal(i32),
     Command(CommandEvent),
 }
@@ -31,8 +31,8 @@ enum Event {
 pub struct Runner {
     launcher: Launcher,
     /// Queues an event, and ends the wait of the watch.
-    notify: Arc<dyn Fn(Event) + Send + Sync>,
-    events: Receiver<Event>,
+    notify: Arc<dyn Fn(RunnerEvent) + Send + Sync>,
+    events: Receiver<RunnerEvent>,
     clock: Clock,
     /// The variables that describe the latest change.
     environment: Vec<(&'static str, OsString)>,
@@ -46,14 +46,14 @@ pub struct Runner {
 
 impl Runner {
     pub fn new(global: &Global, command: &OsStr, connection: &Connection) -> Result<Self, CommandError> {
-        // The command may well start a service, which has to stay.
+        // The command may start a daemon, which must keep running.
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
         let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
         let ((sender, events), waker) = (channel(), connection.client.waker());
         // The receiver and the waker are gone only if this program is ending.
         let notify = Arc::new(move |event| drop((sender.send(event), waker.wake())));
         let forward = notify.clone();
-        signals::handle(&signals::FORWARDED, move |signal| forward(Event::Signal(signal)))?;
+        signals::handle(&signals::FORWARDED, move |signal| forward(RunnerEvent::Signal(signal)))?;
         Ok(Self {
             launcher,
             notify,
@@ -67,7 +67,7 @@ impl Runner {
         })
     }
 
-    /// Asks for a run as soon as possible. It does not wait for a backoff: the change may mend what has failed.
+    /// Schedules a run immediately, skipping any backoff: the change may fix the failure.
     pub fn trigger(&mut self, event: &str, key: &[u8], revision: Revision) {
         // A variable cannot hold a zero byte.
         let key = key.split(|byte| *byte == 0).collect::<Vec<_>>().join(&br"\x00"[..]);
@@ -80,7 +80,7 @@ impl Runner {
     }
 
     /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next one.
-    pub fn proceed(&mut self) -> Result<Option<Span>, CommandError> {
+    pub fn poll(&mut self) -> Result<Option<Span>, CommandError> {
         while let Ok(event) = self.events.try_recv() {
             self.handle(event)?;
         }
@@ -93,31 +93,34 @@ impl Runner {
         let now = self.clock.now();
         if self.due.take_if(|due| *due <= now).is_some() {
             let notify = self.notify.clone();
-            match self.launcher.start(&self.environment, Deadline::NEVER, move |event| notify(Event::Command(event))) {
+            match self
+                .launcher
+                .start(&self.environment, Deadline::NEVER, move |event| notify(RunnerEvent::Command(event)))
+            {
                 Ok(command) => self.running = Some(command),
-                Err(failure) => self.retry(&failure.message),
+                Err(error) => self.retry(&error.message),
             }
         }
         Ok(self.due.map(|due| due.since(now)))
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), CommandError> {
+    fn handle(&mut self, event: RunnerEvent) -> Result<(), CommandError> {
         match event {
-            Event::Signal(signal) if signals::is_stop(signal) => {
+            RunnerEvent::Signal(signal) if signals::is_stop(signal) => {
                 self.stopped_by = Some(signal);
                 self.running.iter().for_each(|command| command.stop(GRACE_MAX));
             }
-            Event::Signal(signal) => self.running.iter().for_each(|command| command.signal(signal)),
-            Event::Command(CommandEvent::Notice(text)) => notice(text),
-            Event::Command(CommandEvent::Survivors(names)) => {
+            RunnerEvent::Signal(signal) => self.running.iter().for_each(|command| command.signal(signal)),
+            RunnerEvent::Command(CommandEvent::Notice(text)) => notice(text),
+            RunnerEvent::Command(CommandEvent::Survivors(names)) => {
                 return Err(CommandError::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
             }
-            Event::Command(CommandEvent::Ended(ending)) => {
+            RunnerEvent::Command(CommandEvent::Ended(command_exit)) => {
                 self.running = None;
-                if ending.code == 0 {
+                if command_exit.code == 0 {
                     self.backoff = BACKOFF_MIN;
                 } else if self.stopped_by.is_none() {
-                    self.retry(&format!("the command has failed with exit code {}", ending.code));
+                    self.retry(&format!("the command has failed with exit code {}", command_exit.code));
                 }
             }
         }

@@ -13,8 +13,9 @@ use iosdb_net::clock::{Clock, until};
 use iosdb_store::{Codec, ExecutionError, List, Operation, OperationReply, Reply, check, encode, text::format_reply};
 use serde_json::Value;
 
-/// The pause after a failed refresh. Most failures come when `--timeout` has passed, and the lease may soon end.
-const PAUSE: Span = Span::millis(100);
+/// The retry delay after a failed refresh. It is short, because most failures are timeouts, and the lease may expire
+/// soon.
+const RETRY_DELAY: Span = Span::millis(100);
 
 pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand) -> Result<Exit, CommandError> {
     let (name, lease, operation) = match *command {
@@ -48,8 +49,8 @@ pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answ
     let request = encode(&[operation]).expect("one operation is a request");
     let answer = connection.ask(check(&request).expect("it was encoded here"), request)?;
     match Reply::decode(&answer.reply) {
-        Ok(Reply::Refused(problem @ ExecutionError::LeaseNotFound(_))) => {
-            Err(CommandError::new(Exit::False, problem.to_string()))
+        Ok(Reply::Refused(error @ ExecutionError::LeaseNotFound(_))) => {
+            Err(CommandError::new(Exit::False, error.to_string()))
         }
         _ => Ok(answer),
     }
@@ -115,7 +116,7 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
     Ok(ttl)
 }
 
-/// Refreshes a lease until it has ended. Goes on trying while the cluster does not answer.
+/// Refreshes a lease until it ends. Retries while the cluster is unreachable.
 fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
     signals::stop_service_with(|signal| signals::exit_by(signal))?;
     let mut clock = Clock::default();
@@ -128,11 +129,11 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
         sent = clock.now();
         refreshed = match refresh(connection, global, lease) {
             Ok(ttl) => Some(ttl),
-            Err(failure) if matches!(failure.exit, Exit::NotDone | Exit::Unknown | Exit::Unreachable) => {
-                notice(format_args!("ios: {failure}"));
+            Err(error) if matches!(error.exit, Exit::NotDone | Exit::Unknown | Exit::Unreachable) => {
+                notice(format_args!("ios: {error}"));
                 None
             }
-            Err(failure) => return Err(failure),
+            Err(error) => return Err(error),
         };
     }
 }
@@ -140,10 +141,10 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
 /// When to refresh a lease again. `refreshed` is its time to live, or `None` if the refresh sent at `sent` has failed.
 /// The time to live may have begun when the refresh was sent.
 fn next_refresh(sent: Time, refreshed: Option<Span>, now: Time) -> Time {
-    refreshed.map_or(now + PAUSE, |ttl| sent + Span(ttl.0 / 3))
+    refreshed.map_or(now + RETRY_DELAY, |ttl| sent + Span(ttl.0 / 3))
 }
 
-/// Prints the ids of all leases.
+/// Returns the ids of all leases.
 pub(super) fn all(connection: &mut Connection) -> Result<Vec<LeaseId>, CommandError> {
     let (mut ids, mut next) = (Vec::new(), Some(LeaseId::NONE));
     while let Some(from) = next {
@@ -175,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_refresh_is_repeated_soon() {
+    fn failed_refresh_is_retried_promptly() {
         let (ttl, sent) = (Span::secs(9), Time::ZERO + Span::secs(100));
         assert_eq!(next_refresh(sent, Some(ttl), sent + Span::secs(2)), sent + Span::secs(3));
         let failed = sent + Span::secs(5);

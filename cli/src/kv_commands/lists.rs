@@ -1,8 +1,10 @@
 //! Commands about ranges of keys: `ios ls`, and `ios get`, `count` and `delete` with `--prefix`.
 //!
-//! A reply has a bounded size, so these ask for one piece after the other, all of the same state of the store.
+//! A reply has a bounded size, so these commands paginate, and read all pages at the same revision.
 
-use super::{PAIR, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair, text};
+use super::{
+    PAIR_HEADING, arguments::Selection, has_lost_results, insert_bytes, insert_metadata, outcome_of, pair, text,
+};
 use crate::{
     connection::Connection,
     exit::{CommandError, Exit},
@@ -15,12 +17,12 @@ use iosdb_store::{Found, Keys, Operation, OperationReply, Pair, Part, Range, enc
 use serde_json::{Map, Value};
 
 /// Maximum number of keys in one delete request. The help of `ios delete` names this number.
-pub(super) const DELETED_TOGETHER: u32 = 1000;
+pub(super) const DELETE_BATCH: u32 = 1000;
 
 /// Reads a range of keys page by page.
 pub(super) struct Pages {
     next: Option<Bytes>,
-    /// The state that is read; 0 until the first page has arrived, if it is the current one.
+    /// The revision that is read. For the current revision, it is 0 until the first page arrives.
     pub(super) revision: Revision,
 }
 
@@ -70,14 +72,14 @@ pub fn list(
     }
     let mut pages = Pages::of(keys, at, limit, if keys_only { Part::Keys } else { Part::Entries })?;
     let mut listing = Listing { values_only, ..Listing::new(format, keys_only) };
-    let mut is_cut = false;
+    let mut is_truncated = false;
     while let Some(reply) = pages.next(connection)? {
         let found = found_in(&reply)?;
         data(&listing.page(found.pairs.items()))?;
-        is_cut = found.more;
+        is_truncated = found.more;
     }
-    data(&listing.end(is_cut, pages.revision))?;
-    if is_cut {
+    data(&listing.end(is_truncated, pages.revision))?;
+    if is_truncated {
         notice("more keys follow; raise --limit to see them");
     }
     Ok(Exit::Ok)
@@ -101,12 +103,12 @@ pub fn count(
 pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     let (mut deleted, mut end) = (0, Vec::new());
     let keys = Keys::with_prefix(prefix, b"", &mut end);
-    let revision = delete_keys(connection, keys, &mut deleted).map_err(|failure| match deleted {
-        0 => failure,
+    let revision = delete_keys(connection, keys, &mut deleted).map_err(|error| match deleted {
+        0 => error,
         // `NotDone` would be wrong: a part of the keys is deleted.
         _ => CommandError::new(
-            if failure.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error },
-            format!("{deleted} keys were deleted, then this failed: {failure}"),
+            if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error },
+            format!("{deleted} keys were deleted, then this failed: {error}"),
         ),
     })?;
     print_number(global, "deleted", prefix, deleted, revision)?;
@@ -119,7 +121,7 @@ pub(super) fn delete_keys(
     keys: Keys<'_>,
     deleted: &mut u64,
 ) -> Result<Revision, CommandError> {
-    let request = encode(&[Operation::Delete { keys, limit: DELETED_TOGETHER, previous: false }]);
+    let request = encode(&[Operation::Delete { keys, limit: DELETE_BATCH, previous: false }]);
     let request = request.expect("one operation is a request");
     loop {
         let answer = connection.ask(Access::Write, request.clone())?;
@@ -134,8 +136,8 @@ pub(super) fn delete_keys(
 /// The number of keys that one request has deleted, and whether there are more.
 pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
-        // Only the key from which to go on makes such a reply too long to be kept. So the limit was reached.
-        return Ok((DELETED_TOGETHER.into(), true));
+        // Only a continuation key makes this reply too large for the reply cache, so the limit was reached.
+        return Ok((DELETE_BATCH.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))
 }
@@ -168,18 +170,18 @@ pub(super) struct Listing {
     format: Format,
     keys_only: bool,
     values_only: bool,
-    has_begun: bool,
+    has_started: bool,
     /// Widths of the columns so far. Later pages may need wider ones.
     widths: [usize; 5],
 }
 
 impl Listing {
     pub(super) fn new(format: Format, keys_only: bool) -> Self {
-        Self { format, keys_only, values_only: false, has_begun: false, widths: [0; 5] }
+        Self { format, keys_only, values_only: false, has_started: false, widths: [0; 5] }
     }
 
     pub(super) fn page<'p>(&mut self, pairs: impl Iterator<Item = Pair<'p>>) -> Vec<u8> {
-        let has_begun = std::mem::replace(&mut self.has_begun, true);
+        let has_started = std::mem::replace(&mut self.has_started, true);
         match self.format {
             Format::Simple if self.values_only => {
                 pairs.flat_map(|pair| [&*field(pair.value), b"\n"].concat()).collect()
@@ -189,7 +191,8 @@ impl Listing {
                 pairs.flat_map(|pair| [&*field(pair.key), b", ", &field(pair.value), b"\n"].concat()).collect()
             }
             Format::Json => {
-                let mut text = if has_begun { String::new() } else { "{\"operation\":\"list\",\"pairs\":[".to_owned() };
+                let mut text =
+                    if has_started { String::new() } else { "{\"operation\":\"list\",\"pairs\":[".to_owned() };
                 for (position, Pair { key, value, metadata }) in pairs.enumerate() {
                     let mut pair = Map::new();
                     insert_bytes(&mut pair, "key", key);
@@ -197,13 +200,13 @@ impl Listing {
                         insert_bytes(&mut pair, "value", value);
                     }
                     insert_metadata(&mut pair, metadata);
-                    let comma = if has_begun || position > 0 { "," } else { "" };
+                    let comma = if has_started || position > 0 { "," } else { "" };
                     text.push_str(&format!("{comma}{}", Value::Object(pair)));
                 }
                 text.into_bytes()
             }
             Format::Table | Format::Wide => {
-                let heading = (!has_begun).then(|| PAIR.map(str::to_owned).to_vec());
+                let heading = (!has_started).then(|| PAIR_HEADING.map(str::to_owned).to_vec());
                 let rows = pairs.map(|found| pair(text(found.key), text(found.value), found.metadata));
                 let mut rows: Vec<Vec<String>> = heading.into_iter().chain(rows).collect();
                 if self.keys_only {
@@ -214,7 +217,7 @@ impl Listing {
         }
     }
 
-    /// The text after the last page, which was read at `revision`. `more` tells that `--limit` cut the list off.
+    /// The text after the last page, which was read at `revision`. `more` means that `--limit` truncated the list.
     pub(super) fn end(&self, more: bool, revision: Revision) -> Vec<u8> {
         match self.format {
             Format::Simple | Format::Table | Format::Wide => Vec::new(),

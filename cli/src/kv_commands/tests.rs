@@ -27,15 +27,15 @@ fn reply(request: &[u8]) -> Answer {
     Answer { revision: store.revision(), reply: Bytes::from(reply) }
 }
 
-/// Shows what a command prints.
-fn check(command: &KvCommand, form: Form, expected: Expect) {
+/// Checks the output of a command.
+fn check(command: &KvCommand, form: OutputForm, expected: Expect) {
     let answer = reply(&request(command, &value(command).unwrap()).unwrap());
     let printed = print(command, &answer, form).unwrap();
     let notice = printed.notice.map(|notice| format!("stderr: {notice}\n")).unwrap_or_default();
     expected.assert_eq(&format!("{}{notice}exit {}\n", text(&printed.text), printed.exit as u8));
 }
 
-/// Shows what a list of all keys prints that comes in two pieces.
+/// Checks the output of a list of all keys that arrives in two pages.
 fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let mut listing = Listing::new(format, keys_only);
     let part = if keys_only { Part::Keys } else { Part::Entries };
@@ -68,9 +68,9 @@ fn delete(key: &str) -> KvCommand {
     KvCommand::Delete(Delete { key: Some(key.into()), prefix: Prefix::default(), all: false })
 }
 
-const SIMPLE: Form = Form::Format(Format::Simple);
-const JSON: Form = Form::Format(Format::Json);
-const TABLE: Form = Form::Format(Format::Table);
+const SIMPLE: OutputForm = OutputForm::Format(Format::Simple);
+const JSON: OutputForm = OutputForm::Format(Format::Json);
+const TABLE: OutputForm = OutputForm::Format(Format::Table);
 
 #[test]
 fn simple_answers_are_those_of_the_interactive_client() {
@@ -125,7 +125,7 @@ fn simple_answers_are_those_of_the_interactive_client() {
 }
 
 #[test]
-fn a_compare_and_set_tells_whether_it_did() {
+fn compare_and_set_reports_its_result() {
     let cas =
         |old: &str| KvCommand::Cas { key: "a".into(), first: old.into(), second: Some("9".into()), absent: false };
     check(
@@ -177,14 +177,14 @@ fn a_raw_value_is_its_bytes_alone() {
     };
     check(
         &get("a"),
-        Form::Raw,
+        OutputForm::Raw,
         expect![[r#"
         1exit 0
     "#]],
     );
     check(
         &get("x"),
-        Form::Raw,
+        OutputForm::Raw,
         expect![[r#"
         stderr: key not found
         exit 3
@@ -193,7 +193,7 @@ fn a_raw_value_is_its_bytes_alone() {
 }
 
 #[test]
-fn lists_come_in_pieces_and_read_as_one() {
+fn paginated_list_prints_as_one_list() {
     check_list(
         Format::Simple,
         false,
@@ -245,7 +245,7 @@ fn lists_come_in_pieces_and_read_as_one() {
 }
 
 #[test]
-fn json_tells_revisions_and_survives_bytes_that_are_no_text() {
+fn json_includes_revisions() {
     check(
         &get("a"),
         JSON,
@@ -313,7 +313,7 @@ fn tables_have_a_heading() {
 }
 
 #[test]
-fn a_deletion_whose_results_were_lost_goes_on_and_counts_all_keys() {
+fn delete_continues_and_counts_after_lost_results() {
     let mut store = Store::default();
     let mut execute = |operation: Operation<'_>| {
         let (mut reply, mut brief) = (Vec::new(), Vec::new());
@@ -322,10 +322,10 @@ fn a_deletion_whose_results_were_lost_goes_on_and_counts_all_keys() {
         store.abridge(&reply, &mut brief);
         (reply, brief)
     };
-    for number in 0..=lists::DELETED_TOGETHER {
+    for number in 0..=lists::DELETE_BATCH {
         execute(Operation::put(format!("a key that is long enough {number}").as_bytes(), b""));
     }
-    let delete = Operation::Delete { keys: Keys::ALL, limit: lists::DELETED_TOGETHER, previous: false };
+    let delete = Operation::Delete { keys: Keys::ALL, limit: lists::DELETE_BATCH, previous: false };
     let (reply, brief) = execute(delete);
     assert!(reply.len() > BRIEF_MAX, "the cluster may keep only the brief form");
     assert_eq!(lists::deleted_in(&reply), Ok((1000, true)));

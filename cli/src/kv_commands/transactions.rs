@@ -11,9 +11,9 @@ use iosdb_core::service::Access;
 use iosdb_store::{List, OperationReply, Pair, text};
 use serde_json::{Map, Value, json};
 
-pub fn run(connection: &mut Connection, global: &Global, typed: &str) -> Result<Exit, CommandError> {
+pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Result<Exit, CommandError> {
     let (access, request) =
-        text::parse_line(typed).map_err(|invalid| CommandError::new(Exit::Usage, invalid.to_string()))?;
+        text::parse_line(input_line).map_err(|invalid| CommandError::new(Exit::Usage, invalid.to_string()))?;
     if access == Access::Write && global.read.is_some() {
         return Err(CommandError::new(Exit::Usage, "--read applies only to transactions that write nothing"));
     }

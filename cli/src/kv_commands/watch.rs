@@ -20,7 +20,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     let mut end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
         (Some(key), _) => Keys::One(key.as_bytes()),
-        (None, prefix) => Keys::with_prefix(arguments.flag.always(prefix.as_ref())?, b"", &mut end),
+        (None, prefix) => Keys::with_prefix(arguments.flag.required(prefix.as_ref())?, b"", &mut end),
     };
     // As in etcd, revision 0 stands for the present.
     let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
@@ -60,14 +60,14 @@ fn run_command(
     runner.trigger("start", key, revision);
     begin(connection, Watch::new(keys), from);
     loop {
-        let timeout = runner.proceed()?;
+        let timeout = runner.poll()?;
         match next(connection, timeout)? {
             Ok(payload) => {
                 if let Some(event) = decode(&payload)?.last() {
                     runner.trigger(name(event.deleted), event.pair.key, event.revision);
                 }
             }
-            // The command needs only the latest state. That is at least as new as the oldest one that is kept.
+            // The command needs only the latest state. That state is at least as new as the oldest retained revision.
             Err(Refusal::Compacted { oldest }) => {
                 notice("changes were missed, because they are compacted; the command runs as at the start");
                 let revision = latest(connection, keys).unwrap_or(oldest);
@@ -101,11 +101,12 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
-            // A watch waits for ever for its own cluster. A read shows whether that answers at other addresses.
+            // A watch would wait forever for a replaced cluster. A read shows whether the cluster answers at other
+            // addresses.
             if connection.client.seems_replaced()
-                && let Err(failure @ CommandError { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
+                && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
             {
-                return Err(failure);
+                return Err(error);
             }
             Ok(Bytes::new())
         }
@@ -124,7 +125,7 @@ fn refused(from: Revision, refusal: &Refusal) -> CommandError {
 /// The current revision. A watch that starts after it misses no later change.
 fn latest(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, CommandError> {
     let request =
-        encode(&[Operation::get(keys.first())]).map_err(|bad| CommandError::new(Exit::Usage, bad.to_string()))?;
+        encode(&[Operation::get(keys.first())]).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(connection.ask(Access::Read, request)?.revision)
 }
 

@@ -10,12 +10,12 @@ use iosdb_client::driver::ask_status;
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
 use iosdb_server::{DirectoryError, ServerError};
 
-/// Longest wait for each other member, to find one that runs.
-const ASK_WITHIN: Span = Span::millis(250);
+/// The timeout per member in the search for a running one.
+const STATUS_TIMEOUT: Span = Span::millis(250);
 
-/// The remains of a member's data in its directory.
+/// The data that is left in a member's directory.
 #[derive(Clone, Copy)]
-enum Remains {
+enum Leftovers {
     Nothing,
     /// Files with which the member cannot vote. They are moved aside, because they may be needed to find the cause.
     Files,
@@ -23,13 +23,13 @@ enum Remains {
 
 /// Lines to append to the error of a member that does not start, if a new disk would help.
 pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
-    let remains = match error {
-        ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Remains::Nothing,
-        ServerError::Directory(DirectoryError::Foreign { found, .. }) if is_ours(found) => Remains::Files,
-        ServerError::Open { error, .. } if is_beyond_repair(error) => Remains::Files,
+    let leftovers = match error {
+        ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,
+        ServerError::Directory(DirectoryError::Foreign { found, .. }) if is_member_file(found) => Leftovers::Files,
+        ServerError::Open { error, .. } if is_beyond_repair(error) => Leftovers::Files,
         _ => return None,
     };
-    replacement(remains, file, command)
+    replacement(leftovers, file, command)
 }
 
 /// Whether the other members cannot repair a directory with this error.
@@ -47,37 +47,37 @@ fn is_beyond_repair(error: &OpenError) -> bool {
                     | Retired
             )
         }
-        OpenError::Diverged(_) | OpenError::Apart(_) | OpenError::Promise(_) | OpenError::Configuration => true,
+        OpenError::Diverged(_) | OpenError::LogGap(_) | OpenError::Promise(_) | OpenError::Configuration => true,
         _ => false,
     }
 }
 
-/// Whether a file in a directory without an identity is what a member has left.
-fn is_ours(found: &str) -> bool {
+/// Whether a file in a directory without an identity was written by a member.
+fn is_member_file(found: &str) -> bool {
     found.starts_with("log/") || found.starts_with("snap/")
 }
 
-/// The same for a member that had to stop.
+/// Like [`after_start`], for a member that was fenced.
 pub fn after_fence(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     match fault {
         Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }
         | Fault::Disk { .. }
         | Fault::Divergence { .. }
-        | Fault::State { .. } => replacement(Remains::Files, file, command),
+        | Fault::State { .. } => replacement(Leftovers::Files, file, command),
         Fault::Refused { .. } | Fault::Removed { .. } => None,
     }
 }
 
 /// `None` if there is no other member to join, or if a path cannot be printed.
-fn replacement(remains: Remains, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
+fn replacement(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
-    let running = others.clone().find(|address| ask_status(address.as_str(), ASK_WITHIN).is_ok());
+    let running = others.clone().find(|address| ask_status(address.as_str(), STATUS_TIMEOUT).is_ok());
     let join = format!("{} --join {} --replace", command.text()?, quoted(running.or(others.next())?));
     let data = absolute_text(command.data)?;
     let data = data.trim_end_matches('/');
-    let line = match remains {
-        Remains::Nothing => join,
-        Remains::Files => format!("mv {} {} && {join}", quoted(data), quoted(&format!("{data}.lost"))),
+    let line = match leftovers {
+        Leftovers::Nothing => join,
+        Leftovers::Files => format!("mv {} {} && {join}", quoted(data), quoted(&format!("{data}.lost"))),
     };
     Some(format!("\nIf the data of this member is lost for good, an empty directory can take its place:\n  {line}"))
 }

@@ -1,5 +1,6 @@
-//! A member with an empty data directory takes the place of its lost disk: it joins the cluster, catches up, and asks
-//! for the vote. `ios serve --join HOST:PORT --replace` does that at once, `replace = "auto"` after a long silence.
+//! A member with an empty data directory replaces its lost disk: it joins the cluster, catches up, and asks for the
+//! vote. `ios serve --join HOST:PORT --replace` does that at once, `replace = "auto"` after the old disk has been
+//! unreachable for `replace_after`.
 //!
 //! The directory is marked from before it joins until it votes. So a restart continues the replacement. A disk that has
 //! lost its vote is a learner too, but has no mark, and so it never takes the vote back.
@@ -32,8 +33,8 @@ use std::{
     time::Duration,
 };
 
-/// Time between two questions to the members.
-const PAUSE: Span = Span::millis(500);
+/// The interval at which the members are polled.
+const POLL_INTERVAL: Span = Span::millis(500);
 
 /// Refuses `--init` with `replace = "auto"`, whether or not the directory is empty now.
 pub fn check_options(serve: &Serve, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<(), CommandError> {
@@ -58,24 +59,24 @@ pub fn await_cluster(
     let is_blank =
         || Directory::is_blank(&config.data).map_err(|error| CommandError::server(ServerError::Directory(error)));
     let wait = || {
-        let mut progress = Progress::default();
+        let mut wait_log = WaitLog::default();
         while is_blank()? {
             let members = ask_all(global)?;
             if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
-                progress.tell(format!("this member waits, because {} still runs with another directory", command.id));
+                wait_log.log(format!("this member waits, because {} still runs with another directory", command.id));
             } else if let Some(leader) = leader(&members) {
                 // For one heartbeat after the old disk has left, the others refuse a new one.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
             } else {
-                progress.tell(format!(
+                wait_log.log(format!(
                     "this member waits: its data directory is empty, and no other member leads a cluster that it could \
                      join. If the disks of a quorum are lost, see `ios recover --help` and `ios restore --help`. Only \
                      to bootstrap a new cluster, run: {}",
                     command.init_text()
                 ));
             }
-            pause(PAUSE);
+            pause(POLL_INTERVAL);
         }
         Ok(None)
     };
@@ -89,15 +90,15 @@ pub struct NewDisk {
     /// The address at which this process listens for clients.
     address: String,
     data: PathBuf,
-    wait: Wait,
+    wait: VoteCondition,
 }
 
 /// What a new disk waits for before it gets the vote.
-enum Wait {
+enum VoteCondition {
     /// `ios member replace`.
     Operator,
-    /// It only has to catch up.
-    Log,
+    /// The disk only has to catch up with the log.
+    CaughtUp,
     /// The old disk must be silent for this long.
     Silence(Span),
 }
@@ -106,9 +107,9 @@ impl NewDisk {
     /// `None` if the directory has bootstrapped its cluster, or has had its vote.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let wait = match file.replace {
-            _ if serve.replace => Wait::Log,
-            Replace::Auto => Wait::Silence(file.replace_after),
-            Replace::Manual => Wait::Operator,
+            _ if serve.replace => VoteCondition::CaughtUp,
+            Replace::Auto => VoteCondition::Silence(file.replace_after),
+            Replace::Manual => VoteCondition::Operator,
         };
         let address = file.member(id).expect("checked by the caller").listens_for_clients().clone();
         Directory::is_joining(data).then(|| Self { global: global.clone(), id, address, data: data.to_owned(), wait })
@@ -116,29 +117,30 @@ impl NewDisk {
 
     /// Returns when this disk votes.
     pub fn get_vote(self) {
-        let (mut clock, mut silence, mut progress) = (Clock::default(), Silence::default(), Progress::default());
+        let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         loop {
-            pause(PAUSE);
-            // A member that is busy or stops does not answer. The next turn asks again.
+            pause(POLL_INTERVAL);
+            // A member that is busy or stops does not answer. The next iteration retries.
             let Ok(own) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
             match own.role {
                 Role::Opening | Role::Bootstrapping | Role::Stopping => continue,
                 Role::Learner => {}
                 _ => break,
             }
-            let asked = match self.wait {
+            let result = match self.wait {
                 _ if !own.members.contains(&self.id) => {
                     Err(format!("{} is not a member; `ios member add {}` adds it", self.id, self.id.0))
                 }
-                Wait::Operator => continue,
-                Wait::Log => self.ask_for_vote(),
-                Wait::Silence(least) => {
-                    let waited = self.observe(&own).and_then(|seen| silence.check(seen, clock.now(), least));
+                VoteCondition::Operator => continue,
+                VoteCondition::CaughtUp => self.ask_for_vote(),
+                VoteCondition::Silence(timeout) => {
+                    let waited =
+                        self.observe(&own).and_then(|observation| silence.check(observation, clock.now(), timeout));
                     waited.and_then(|()| self.ask_for_vote())
                 }
             };
-            if let Err(why) = asked {
-                progress.tell(format!("this disk waits for its vote: {why}"));
+            if let Err(why) = result {
+                wait_log.log(format!("this disk waits for its vote: {why}"));
             }
         }
         if let Err(error) = Directory::end_joining(&self.data) {
@@ -148,17 +150,17 @@ impl NewDisk {
 
     fn ask_for_vote(&self) -> Result<(), String> {
         let wanted = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
-        let changed = edit(&self.global, &wanted, false).map_err(|failure| failure.message)?;
+        let changed = edit(&self.global, &wanted, false).map_err(|error| error.message)?;
         tracing::info!("{}", describe(&wanted, &changed).concat());
         Ok(())
     }
 
     /// Asks the other members whether the old disk is connected to them.
     fn observe(&self, own: &Status) -> Result<Observation, String> {
-        let members = ask_all(&self.global).map_err(|failure| failure.message)?;
+        let members = ask_all(&self.global).map_err(|error| error.message)?;
         let mut answering = self.global.clone();
         answering.endpoints = vec![self.address.clone()];
-        let draft = in_force(&answering).map_err(|failure| failure.message)?.draft;
+        let draft = in_force(&answering).map_err(|error| error.message)?.draft;
         let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
         Ok(Observation::of(own, statuses(&members), configuration.quorums()))
     }
@@ -166,15 +168,15 @@ impl NewDisk {
 
 /// Logs the reason for a wait whenever it changes.
 #[derive(Default)]
-struct Progress {
-    told: String,
+struct WaitLog {
+    last_reason: String,
 }
 
-impl Progress {
-    fn tell(&mut self, reason: String) {
-        if reason != self.told {
+impl WaitLog {
+    fn log(&mut self, reason: String) {
+        if reason != self.last_reason {
             tracing::info!("{reason}");
-            self.told = reason;
+            self.last_reason = reason;
         }
     }
 }

@@ -1,24 +1,24 @@
 //! Measures how long the old disk of a member has been silent.
 //!
-//! No member can tell that afterwards: each forgets its links when it restarts, and may have been cut off itself. So
-//! the new disk asks the others again and again, and counts only the time that it has observed without a gap. The true
-//! silence may be longer than this.
+//! No member knows this duration: each forgets its links when it restarts, and may have been partitioned itself. So the
+//! new disk polls the others, and counts only the time that it has observed without a gap. The true silence may be
+//! longer.
 
 use iosdb_core::{
     NodeId, NodeSet, QuorumSystem, Span, Time,
     message::{Role, Status},
 };
 
-/// The count begins anew if two observations are further apart, as after this machine was suspended.
+/// The timer restarts if two observations are further apart, as after this machine was suspended.
 const GAP_MAX: Span = Span::secs(30);
 
-/// What the other members say about the old disk at one moment.
+/// The state of the old disk at one moment, as reported by the other members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Observation {
     /// Quorums of both phases answer, and the old disk is connected to no member that answers.
     Silent,
     /// The old disk is connected to this member.
-    HeardBy(NodeId),
+    ConnectedTo(NodeId),
     /// Too few members answer. The old disk may be working with the rest.
     NoQuorum,
 }
@@ -26,16 +26,16 @@ pub enum Observation {
 impl Observation {
     /// `own` is the status of the new disk. `all` may include it, and members of other clusters.
     pub fn of<'a>(own: &Status, all: impl Iterator<Item = &'a Status>, quorums: &QuorumSystem) -> Self {
-        let mut witnesses = NodeSet::EMPTY;
+        let mut voters = NodeSet::EMPTY;
         for other in all.filter(|other| other.node != own.node && other.cluster == own.cluster) {
             if other.reachable.contains(&own.node) {
-                return Self::HeardBy(other.node);
+                return Self::ConnectedTo(other.node);
             }
             if other.role != Role::Learner {
-                witnesses.insert(other.node);
+                voters.insert(other.node);
             }
         }
-        let suffices = quorums.has_phase1_quorum(witnesses) && quorums.has_phase2_quorum(witnesses);
+        let suffices = quorums.has_phase1_quorum(voters) && quorums.has_phase2_quorum(voters);
         if suffices { Self::Silent } else { Self::NoQuorum }
     }
 }
@@ -48,16 +48,16 @@ pub struct Silence {
 
 impl Silence {
     /// Records an observation. Unless the silence has lasted for `least`, the error names the reason to wait.
-    pub fn check(&mut self, seen: Observation, now: Time, least: Span) -> Result<(), String> {
+    pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
         let unbroken = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
-        match seen {
-            Observation::HeardBy(other) => Err(format!("the old disk is connected to {other}")),
+        match observation {
+            Observation::ConnectedTo(other) => Err(format!("the old disk is connected to {other}")),
             Observation::NoQuorum => Err("no quorum of the other members answers; see `ios doctor`".to_owned()),
             Observation::Silent => {
                 let first = unbroken.map_or(now, |(first, _)| first);
                 self.observed = Some((first, now));
-                let waits = || format!("the old disk must stay silent for {least} from now on (`replace_after`)");
-                if now.since(first) >= least { Ok(()) } else { Err(waits()) }
+                let waits = || format!("the old disk must stay silent for {timeout} from now on (`replace_after`)");
+                if now.since(first) >= timeout { Ok(()) } else { Err(waits()) }
             }
         }
     }
@@ -70,22 +70,24 @@ mod tests {
     use iosdb_core::ClusterId;
 
     /// The second at which a silence of a minute is complete, with one observation at each of these seconds.
-    fn complete_at(seconds: impl IntoIterator<Item = u64>, seen: impl Fn(u64) -> Observation) -> Option<u64> {
+    fn complete_at(seconds: impl IntoIterator<Item = u64>, observation: impl Fn(u64) -> Observation) -> Option<u64> {
         let mut silence = Silence::default();
-        seconds.into_iter().find(|at| silence.check(seen(*at), Time(0) + Span::secs(*at), Span::secs(60)).is_ok())
+        seconds
+            .into_iter()
+            .find(|at| silence.check(observation(*at), Time(0) + Span::secs(*at), Span::secs(60)).is_ok())
     }
 
     #[test]
-    fn only_a_silence_that_was_observed_without_a_gap_counts() {
+    fn observation_gap_resets_the_silence_timer() {
         assert_eq!(complete_at(5..200, |_| Silent), Some(65));
-        for interruption in [HeardBy(NodeId(0)), NoQuorum] {
+        for interruption in [ConnectedTo(NodeId(0)), NoQuorum] {
             assert_eq!(complete_at(0..200, |at| if at == 59 { interruption } else { Silent }), Some(120));
         }
         assert_eq!(complete_at((0..10).chain(100..200), |_| Silent), Some(160));
     }
 
     #[test]
-    fn a_quorum_of_the_other_voters_must_witness_the_silence() {
+    fn silence_needs_a_quorum_of_other_voters() {
         let table = |id| format!("[[member]]\nid = {id}\npeer = \"h{id}:1\"\nclient = \"h{id}:2\"\n");
         let file = ClusterFile::parse("", &[0, 1, 2].map(table).concat()).unwrap();
         let observe = |change: fn(&mut Status)| {
@@ -95,7 +97,7 @@ mod tests {
             Observation::of(&all[2], all.iter(), file.configuration.quorums())
         };
         assert_eq!(observe(|_| ()), Silent);
-        assert_eq!(observe(|other| other.reachable.push(NodeId(2))), HeardBy(NodeId(1)));
+        assert_eq!(observe(|other| other.reachable.push(NodeId(2))), ConnectedTo(NodeId(1)));
         assert_eq!(observe(|other| other.cluster = Some(ClusterId(8))), NoQuorum);
         assert_eq!(observe(|other| other.role = Role::Learner), NoQuorum);
     }

@@ -1,22 +1,24 @@
-//! The advice of `ios doctor` for a cluster that has lost its quorum for good.
+//! The advice of `ios doctor` for a cluster that has permanently lost its quorum.
 
 use super::names;
 use crate::{
     cluster::in_force,
     diagnosis::Finding,
-    members::{Member, StartInfo},
+    members::{PolledMember, StartInfo},
     options::Global,
     shell_commands::{program, quoted},
 };
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
 /// `None` if the members whose data directory exists, or may exist, contain a quorum of each phase.
-pub fn lost_quorum(global: &Global, members: &[Member]) -> Option<Finding> {
-    let is_gone = |member: &&Member| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
-    let gone: NodeSet = members.iter().filter(is_gone).filter_map(|member| member.node).collect();
+pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
+    let has_lost_disk =
+        |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
+    let gone: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // The only copy of a member's data may be in its memory, and then it must not be stopped.
-    let is_in_memory =
-        |member: &Member| member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)));
+    let is_in_memory = |member: &PolledMember| {
+        member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
+    };
     if gone.is_empty() || members.iter().any(is_in_memory) {
         return None;
     }
@@ -28,19 +30,19 @@ pub fn lost_quorum(global: &Global, members: &[Member]) -> Option<Finding> {
 }
 
 /// The commands that make a new cluster from the disks of the members that still answer.
-fn recover_from_others(gone: NodeSet, members: &[Member]) -> Finding {
-    let left = members.iter().filter(|member| member.answer.is_ok());
-    let left: Vec<&StartInfo> = left.filter_map(|member| member.start.as_ref()).collect();
+fn recover_from_others(gone: NodeSet, members: &[PolledMember]) -> Finding {
+    let survivors = members.iter().filter(|member| member.answer.is_ok());
+    let survivors: Vec<&StartInfo> = survivors.filter_map(|member| member.start.as_ref()).collect();
     let program = quoted(&program());
-    let disks: Vec<String> = left.iter().map(|start| quoted(&start.launch.data)).collect();
-    let config = left.first().map(|start| quoted(&start.launch.config)).unwrap_or_default();
+    let disks: Vec<String> = survivors.iter().map(|start| quoted(&start.launch.data)).collect();
+    let config = survivors.first().map(|start| quoted(&start.launch.config)).unwrap_or_default();
     let seal = |(start, disk): (&&StartInfo, &String)| {
         format!("{} && {program} recover seal {disk} --config {config}", start.launch.stop)
     };
-    let mut commands: Vec<String> = left.iter().zip(&disks).map(seal).collect();
+    let mut commands: Vec<String> = survivors.iter().zip(&disks).map(seal).collect();
     commands.push(format!("{program} recover build {} --to recovered.ios --config {config}", disks.join(" ")));
     let elsewhere: Vec<&str> =
-        left.iter().filter(|start| !start.is_here).map(|start| start.launch.machine.as_str()).collect();
+        survivors.iter().filter(|start| !start.is_here).map(|start| start.launch.machine.as_str()).collect();
     let copied = match elsewhere.join(", ").as_str() {
         "" => String::new(),
         machines => format!(" Seal those of {machines} there, and copy them to one machine for the last command."),
@@ -48,8 +50,8 @@ fn recover_from_others(gone: NodeSet, members: &[Member]) -> Finding {
     Finding {
         name: iosdb_server::conditions::NO_LEADER.name,
         member: None,
-        now: true,
-        what: format!("nothing is committed: the data of {} is gone, and the others are no quorum", names(gone)),
+        is_current: true,
+        description: format!("nothing is committed: the data of {} is gone, and the others are no quorum", names(gone)),
         next_step: format!(
             "if that data cannot be brought back, make a new cluster from the disks that are left.{copied} Each \
              command says what comes next"
@@ -65,11 +67,11 @@ mod tests {
     use iosdb_core::NodeId;
 
     #[test]
-    fn the_disks_that_are_left_are_sealed_where_they_are() {
+    fn surviving_disks_are_sealed_on_their_machines() {
         let mut members = [silent(0), member(1, |_| ())];
         members[1].start.as_mut().unwrap().is_here = false;
         let finding = recover_from_others(NodeSet::only(NodeId(0)), &members);
-        assert!(finding.what.contains("the data of n0 is gone"), "{finding:?}");
+        assert!(finding.description.contains("the data of n0 is gone"), "{finding:?}");
         assert!(finding.next_step.contains("Seal those of here there, and copy them"), "{finding:?}");
         let [seal, build] = &finding.commands[..] else { panic!("{finding:?}") };
         assert!(

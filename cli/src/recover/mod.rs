@@ -1,9 +1,9 @@
-//! `ios recover`: a new cluster from the disks that are left when a quorum is lost for good.
+//! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
 //!
 //! There are three steps: `seal` on every machine whose disk is left, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup and no data
 //! directory, so that there is one way from a state to a cluster, for any number of members. [`iosdb_core::recover`]
-//! has the reasons why nothing acknowledged is lost, or says up to which index everything is certain.
+//! determines whether any acknowledged write is lost, and up to which index the log is certain.
 
 pub mod advice;
 pub mod arguments;
@@ -22,7 +22,7 @@ use arguments::{Build, Recover};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet,
     journal::{Identity, JournalError},
-    recover::{Recovery, Remains, identity_in},
+    recover::{Recovery, SurvivingDisk, identity_in},
 };
 use iosdb_server::{Directory, ServerError};
 use iosdb_store::{
@@ -108,7 +108,7 @@ fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
 
 // ---- Reading.
 
-/// The disks that are left, and what follows from them.
+/// The surviving disks, and the state recovered from them.
 struct Disks {
     /// A row of the table for each.
     rows: Vec<Vec<String>>,
@@ -132,13 +132,13 @@ impl Disks {
         for path in paths {
             let mut directory = open(path)?;
             let genesis = directory.genesis(&config.configuration);
-            let remains = Remains::read(&genesis, &config.options, empty_store(&config), &mut directory);
+            let remains = SurvivingDisk::read(&genesis, &config.options, empty_store(&config), &mut directory);
             let remains = remains.map_err(|error| {
-                let mut failure = CommandError::server(ServerError::Open { data: path.clone(), error });
+                let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
-                    failure.message += ". Name the configuration file of the cluster with --config";
+                    error.message += ". Name the configuration file of the cluster with --config";
                 }
-                failure
+                error
             })?;
             check_listed(global, &remains.identity)?;
             let written = remains.written.or_else(|| directory.last_written().filter(|_| !remains.is_sealed));
@@ -185,7 +185,7 @@ impl Disks {
     }
 }
 
-fn row(path: &Path, remains: &Remains<Store>, written: Option<u64>) -> Vec<String> {
+fn row(path: &Path, remains: &SurvivingDisk<Store>, written: Option<u64>) -> Vec<String> {
     vec![
         remains.identity.node.to_string(),
         if remains.is_sealed { "yes" } else { "no" }.to_owned(),
@@ -214,7 +214,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     if !disks.is_whole {
         let dead: NodeSet = dead.iter().copied().collect();
         if !accept_loss || !disks.missing.difference(dead).is_empty() {
-            return Err(may_lose(global, arguments, disks.missing));
+            return Err(data_loss_error(global, arguments, disks.missing));
         }
         check_dead(global, disks.cluster)?;
         disks.recovery.give_up(dead);
@@ -222,7 +222,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         // In a later epoch, other disks may have voted.
         let further = disks.recovery.missing();
         if !further.is_empty() {
-            return Err(may_lose(global, arguments, disks.missing.union(further)));
+            return Err(data_loss_error(global, arguments, disks.missing.union(further)));
         }
     }
     let (mut state, history) = disks.recovery.finish().map_err(|error| {
@@ -235,7 +235,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         true => target.print(&report.to_string())?,
         false => target.print(&format!("{}: revision {revision}, index {index}", to.display()))?,
     }
-    notice("found the new cluster with this file: for each of its members, on its machine, with an empty directory:");
+    notice("bootstrap the new cluster with this file. Run on the machine of each member, with an empty directory:");
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     for member in connection::file(global)?.members {
         let file = if matches!(target, Target::File(_)) { text(to) } else { "FILE".to_owned() };
@@ -246,8 +246,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Nothing is written before the operator has named every member whose disk is lost.
-fn may_lose(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
+/// The error for possible data loss. Nothing is written until the operator has named every member whose disk is lost.
+fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", names(missing)) };
     let message = format!(
         "nothing was written. If the missing disks are lost for good, go on without them. Should one of these members \

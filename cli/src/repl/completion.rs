@@ -1,4 +1,4 @@
-//! What the Tab key offers in the interactive client: commands, their options, and the keys of the cluster.
+//! Tab completion in the interactive client: commands, their options, and the keys of the cluster.
 
 use crate::{arguments::Arguments, connection::Connection, output::is_unprintable};
 use clap::{Command, CommandFactory};
@@ -13,9 +13,9 @@ use rustyline::{
 };
 use std::{cell::RefCell, collections::BTreeSet};
 
-/// The most keys in one request. No further request is sent once there are this many candidates.
+/// The maximum number of keys in one request. No further request is sent once there are this many candidates.
 const KEYS_MAX: u32 = 100;
-/// The most requests for one completion. Each skips the rest of the folder in which the one before ended.
+/// The maximum number of requests for one completion. Each skips the rest of the folder in which the one before ended.
 const REQUESTS_MAX: usize = 20;
 
 /// Completes words, and suggests earlier lines.
@@ -36,10 +36,10 @@ impl LineHelper {
         Self { verbs: verbs.chain(["help", "exit"]).collect(), root, connection, hinter: HistoryHinter::new() }
     }
 
-    /// What may stand for the word `begun`, after the words `before` of the same command.
-    fn candidates(&self, before: &[String], begun: &str) -> BTreeSet<String> {
+    /// The completions of the word `partial`, after the words `before` of the same command.
+    fn candidates(&self, before: &[String], partial: &str) -> BTreeSet<String> {
         let among =
-            |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(begun)).map(Into::into).collect();
+            |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(partial)).map(Into::into).collect();
         let Self { root, connection, .. } = self;
         let mut words = before.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
         let Some(first) = words.next().map(|word| word.to_lowercase()) else {
@@ -51,12 +51,12 @@ impl LineHelper {
         while let Some(inner) = words.peek().and_then(|word| command.find_subcommand(word)) {
             (command, _) = (inner, words.next());
         }
-        if begun.starts_with("--") {
+        if partial.starts_with("--") {
             let options = command.get_arguments().filter_map(|option| Some(format!("--{}", option.get_long()?)));
-            return options.filter(|option| option.starts_with(begun)).collect();
+            return options.filter(|option| option.starts_with(partial)).collect();
         }
         match is_key_next(command, words) {
-            true => keys(&mut connection.borrow_mut(), begun),
+            true => keys(&mut connection.borrow_mut(), partial),
             false => among(subcommands(command).collect()),
         }
     }
@@ -92,13 +92,13 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
 
 /// The keys that begin with `begun`, each up to its next slash, as they are typed. Keys that cannot be typed are left
 /// out. If the cluster does not answer, there are none.
-fn keys(connection: &mut Connection, begun: &str) -> BTreeSet<String> {
+fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {
-        let Some((keys, more)) = page(connection, begun.as_bytes(), &from) else { break };
+        let Some((keys, more)) = page(connection, partial.as_bytes(), &from) else { break };
         for key in &keys {
-            let slash = key.iter().skip(begun.len()).position(|byte| *byte == b'/');
-            let name = slash.map_or(&key[..], |slash| &key[..=begun.len() + slash]);
+            let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
+            let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
             candidates.extend(typed(name, slash.is_none()));
             // `0` is the byte after the slash, so it leads past the whole folder.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
@@ -110,9 +110,9 @@ fn keys(connection: &mut Connection, begun: &str) -> BTreeSet<String> {
             break;
         }
     }
-    // The editor inserts what all candidates have in common, which the keys that were not read may lack.
+    // The editor inserts the common prefix of all candidates, which the unread keys may not share.
     if !candidates.is_empty() {
-        candidates.extend(if begun.is_empty() { Some(String::new()) } else { typed(begun.as_bytes(), false) });
+        candidates.extend(if partial.is_empty() { Some(String::new()) } else { typed(partial.as_bytes(), false) });
     }
     candidates
 }
@@ -179,8 +179,8 @@ impl Completer for LineHelper {
     type Candidate = String;
 
     fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        let (before, start, begun) = split(&line[..position]);
-        Ok((start, self.candidates(&before, &begun).into_iter().collect()))
+        let (before, start, partial) = split(&line[..position]);
+        Ok((start, self.candidates(&before, &partial).into_iter().collect()))
     }
 }
 

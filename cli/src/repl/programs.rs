@@ -12,7 +12,7 @@ use crate::{
     signals,
 };
 use clap::{CommandFactory, error::ErrorKind};
-use iosdb_core::nearest;
+use iosdb_core::closest_name;
 use iosdb_store::text::{self, InvalidCommand, VERBS};
 use rustix::process::Signal;
 use signal_hook::consts::SIGINT;
@@ -27,8 +27,8 @@ use std::{
     },
 };
 
-/// What a line is, if the store's text commands do not decide that.
-pub enum Line {
+/// A line that is not handled as a text command of the store.
+pub enum ParsedLine {
     Program(Box<Program>),
     Help(String),
     /// The error, ready to be printed.
@@ -41,8 +41,8 @@ pub struct Program {
     command: Command,
 }
 
-/// Reads a line as a command of `ios`. `None` leaves it to the store. `is_request` tells whether the store accepts it.
-pub fn read(line: &str, is_request: bool) -> Option<Line> {
+/// Reads a line as a command of `ios`. `None` leaves it to the store. `is_request` is whether the store accepts it.
+pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
     // The store would take the option in `delete --all` for a key. `update` takes any words, as in the prototype.
@@ -58,33 +58,34 @@ pub fn read(line: &str, is_request: bool) -> Option<Line> {
     let name = root.find_subcommand(&first).map(clap::Command::get_name);
     let is_verb = first == "if" || VERBS.iter().any(|verb| verb.name == name.unwrap_or(&first));
     if !is_verb && name.is_none() && !spellings::is_listed(first.as_bytes()) && !first.starts_with('-') {
-        let near = nearest(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
+        let near =
+            closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
         let why = InvalidCommand(format!("there is no {first:?}; {near}`help` lists the commands"));
         // In a line with several commands, the store's own error says where the mistake is.
-        return (!is_request && !line.contains(';')).then(|| Line::Invalid(why.to_string()));
+        return (!is_request && !line.contains(';')).then(|| ParsedLine::Invalid(why.to_string()));
     }
     let words: Vec<OsString> = match text::words(line) {
         Ok(words) => words.into_iter().map(OsString::from_vec).collect(),
-        Err(invalid) => return (!is_verb && !is_request).then(|| Line::Invalid(invalid.to_string())),
+        Err(invalid) => return (!is_verb && !is_request).then(|| ParsedLine::Invalid(invalid.to_string())),
     };
     match Arguments::parse_from(&[&["ios".into()], &words[..]].concat(), &[]) {
         Ok(arguments) => Some(program(words, arguments.command)),
-        Err(help) if !help.use_stderr() => Some(Line::Help(help.to_string().trim_end().to_owned())),
+        Err(help) if !help.use_stderr() => Some(ParsedLine::Help(help.to_string().trim_end().to_owned())),
         Err(_) if is_request || first == "if" => None,
         // The store explains its own words. For those of other programs, the command line has the better advice.
         Err(_) if !has_option && VERBS.iter().any(|verb| verb.name == first) => None,
-        Err(error) => Some(Line::Invalid(one_line(&error))),
+        Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
     }
 }
 
-fn program(words: Vec<OsString>, command: Option<Command>) -> Line {
-    let invalid = |why: &str| Line::Invalid(InvalidCommand(why.to_owned()).to_string());
+fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
+    let invalid = |why: &str| ParsedLine::Invalid(InvalidCommand(why.to_owned()).to_string());
     match command {
         None | Some(Command::Repl) => invalid("this is the interactive client already"),
         Some(Command::Kv(KvCommand::Put { file: Some(file), .. })) if file.as_os_str() == "-" => {
             invalid("standard input holds the commands here; name a file")
         }
-        Some(command) => Line::Program(Box::new(Program { words, command })),
+        Some(command) => ParsedLine::Program(Box::new(Program { words, command })),
     }
 }
 
@@ -102,32 +103,32 @@ fn one_line(error: &clap::Error) -> String {
 
 /// Ctrl-C reaches this client and the command that it runs. It ends the client only while no command runs.
 pub struct Interrupts {
-    /// Whether the next one ends the client.
-    are_deadly: Arc<AtomicBool>,
+    /// Whether the next SIGINT terminates the client.
+    exits_client: Arc<AtomicBool>,
 }
 
 impl Interrupts {
     /// Handles Ctrl-C from now on. Call it once: removing a handler does not restore the default action.
     pub fn handle() -> Result<Self, CommandError> {
-        let are_deadly = Arc::new(AtomicBool::new(true));
+        let exits_client = Arc::new(AtomicBool::new(true));
         if !signals::is_ignored(SIGINT) {
-            signal_hook::flag::register_conditional_default(SIGINT, are_deadly.clone())
+            signal_hook::flag::register_conditional_default(SIGINT, exits_client.clone())
                 .map_err(|error| CommandError::system("handle signals", error))?;
         }
-        Ok(Self { are_deadly })
+        Ok(Self { exits_client })
     }
 }
 
 impl Program {
-    /// Runs it for the cluster of the interactive client, unless its own options name another one.
+    /// Runs the command against the cluster of the interactive client, unless its own options name another one.
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
-        let failure = |error| CommandError::system("run the command", error);
+        let to_error = |error| CommandError::system("run the command", error);
         let mut command = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
         command.args(self.inherited(global)).args(&self.words).stdin(Stdio::null());
-        interrupts.are_deadly.store(false, Ordering::Release);
+        interrupts.exits_client.store(false, Ordering::Release);
         let status = command.status();
-        interrupts.are_deadly.store(true, Ordering::Release);
-        status.map(|status| outcome(&self.command, status)).map_err(failure)
+        interrupts.exits_client.store(true, Ordering::Release);
+        status.map(|status| outcome(&self.command, status)).map_err(to_error)
     }
 
     /// The global options of the interactive client that the line does not set itself.
@@ -152,15 +153,16 @@ impl Program {
     }
 }
 
-/// What the end of a command means for the exit code of a pipe.
+/// Maps the exit status of a command to the exit code of a piped session.
 fn outcome(command: &Command, status: ExitStatus) -> Exit {
     use {Command::Kv, KvCommand::Lease};
-    let lasts = matches!(command, Command::Claim(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
+    let is_long_running =
+        matches!(command, Command::Claim(_) | Kv(KvCommand::Watch(_) | Lease(LeaseCommand::Keep { .. })));
     let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
     match children::code(status) {
         0 => Exit::Ok,
-        // Ctrl-C is the usual end of commands that last. Any other command was cut off.
-        _ if lasts && status.signal() == Some(SIGINT) => Exit::Ok,
+        // Ctrl-C is the normal way to end a long-running command. For any other command it is a failure.
+        _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
         // The code may be that of the command under the lock.
         _ if matches!(command, Command::Claim(_)) => Exit::Error,
         // As for requests, "key not found" is an answer and not an error.
@@ -176,20 +178,20 @@ mod tests {
 
     fn program(line: &str) -> Option<Box<Program>> {
         match read(line, text::parse_line(line).is_ok())? {
-            Line::Program(program) => Some(program),
-            Line::Help(text) | Line::Invalid(text) => panic!("{line}: {text}"),
+            ParsedLine::Program(program) => Some(program),
+            ParsedLine::Help(text) | ParsedLine::Invalid(text) => panic!("{line}: {text}"),
         }
     }
 
     #[test]
-    fn a_killed_command_has_failed_and_one_that_lasts_until_ctrl_c_has_not() {
+    fn ctrl_c_is_success_only_for_long_running_commands() {
         let outcome = |line, status| outcome(&program(line).unwrap().command, ExitStatus::from_raw(status));
         assert_eq!((outcome("watch", SIGINT), outcome("watch", SIGKILL)), (Exit::Ok, Exit::Error));
         assert_eq!((outcome("backup file", SIGINT), outcome("decr k", 5 << 8)), (Exit::Error, Exit::Unknown));
     }
 
     #[test]
-    fn an_option_of_ios_is_not_taken_for_a_key_and_data_not_for_an_option() {
+    fn options_are_distinguished_from_data() {
         for line in ["delete --all", "cas --absent k v", "ls --json", "get k -o json", "put k --file f"] {
             assert!(program(line).is_some(), "{line}");
         }

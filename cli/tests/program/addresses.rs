@@ -1,4 +1,4 @@
-//! Addresses and ids are tried before they are accepted, and errors name the true cause without a timeout.
+//! Addresses and ids are validated before they are accepted, and errors name the true cause without a timeout.
 
 use crate::{
     bad_input::check_refusal,
@@ -7,7 +7,7 @@ use crate::{
 use std::{fs, time::Instant};
 
 #[test]
-fn an_endpoint_that_is_no_address_is_refused() {
+fn malformed_endpoint_is_refused() {
     let cluster = Cluster::prepare(1, "");
     for (endpoint, cause) in [
         ("http://db1:7200", "write db1:7200 without a scheme"),
@@ -30,7 +30,7 @@ fn an_endpoint_that_is_no_address_is_refused() {
 }
 
 #[test]
-fn another_port_of_a_member_is_named_without_waiting_for_the_timeout() {
+fn wrong_port_is_reported_before_the_timeout() {
     let mut cluster = Cluster::prepare(1, "");
     let metrics = std::net::SocketAddr::from((cluster.addresses[0], 7500));
     cluster.start_member_after(0, &format!("export IOS_METRICS={metrics}"));
@@ -79,7 +79,7 @@ fn a_member_among_several_needs_its_id() {
 }
 
 #[test]
-fn a_member_does_not_move_to_an_address_that_cannot_work() {
+fn move_to_an_unusable_address_is_refused() {
     let (cluster, other) = (Cluster::start(2, ""), Cluster::start(1, ""));
     cluster.ios(&["health", "--wait"]);
     other.leader();

@@ -1,4 +1,4 @@
-//! `replace = "auto"`: a member with an empty directory takes the place of its lost disk by itself, and never bootstraps a
+//! `replace = "auto"`: a member with an empty directory replaces its lost disk automatically, and never bootstraps a
 //! cluster.
 
 use crate::{
@@ -24,7 +24,7 @@ fn await_log(cluster: &Cluster, id: u8, words: &str) {
 }
 
 #[test]
-fn an_empty_directory_takes_the_vote_after_the_silence() {
+fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     let mut cluster = Cluster::start(3, &format!("{AUTO}replace_after = \"3s\"\n"));
     cluster.ios(&["put", "a", "1"]);
     let (lost, leader) = lose_follower(&mut cluster);
@@ -58,7 +58,7 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
 }
 
 #[test]
-fn a_restart_continues_the_replacement_but_only_with_a_quorum_of_witnesses() {
+fn replacement_resumes_after_a_restart_only_with_a_quorum() {
     let mut cluster = Cluster::start(3, AUTO);
     cluster.ios(&["put", "a", "1"]);
     let (lost, leader) = lose_follower(&mut cluster);

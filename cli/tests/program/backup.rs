@@ -64,12 +64,12 @@ fn restored_cluster_continues_above_old_revisions_and_tokens() {
     old.ios(&["put", "a", "2"]);
     let before = token(&old);
     let file = back_up(&old, &[]);
-    // The old cluster goes on.
+    // The old cluster keeps running.
     old.ios(&["put", "a", "3"]);
     let last = token(&old);
     assert!(last > before);
 
-    // The new one may have other members.
+    // The new cluster may have other members.
     let new = restored(5, &file, &[]);
     assert_eq!(new.ios(&["get", "a"]), "2\n");
     let (_, errors, exit) = ios(&new, &["watch", "--from", &before.to_string()]);
@@ -105,7 +105,7 @@ fn grant(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn tokens_and_lease_ids_rise_whichever_backup_is_restored_however_often() {
+fn tokens_and_lease_ids_increase_across_repeated_restores() {
     let old = Cluster::start(1, "");
     old.leader();
     let numbers = |cluster: &Cluster| [token(cluster), u64::from_str_radix(&grant(cluster), 16).unwrap()];
@@ -135,7 +135,7 @@ fn tokens_and_lease_ids_rise_whichever_backup_is_restored_however_often() {
     standby.leader();
     check(&standby);
 
-    // A restart continues, and does not look at the clock again.
+    // A restart continues from the stored revision, and does not read the clock again.
     let revision = standby.status(0).unwrap().revision.0;
     standby.kill(0);
     standby.start_member(0);
@@ -200,10 +200,10 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     };
     let head = whole.iter().position(|byte| *byte == b'\n').unwrap() + 1;
     let end = whole.len();
-    for place in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
+    for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
         let mut content = whole.clone();
-        content[place] ^= 1;
-        refused(&content, " is ", &format!("byte {place} of {end}"));
+        content[offset] ^= 1;
+        refused(&content, " is ", &format!("byte {offset} of {end}"));
     }
     for length in [0, 1, head - 1, head, head + 1, end - 200, end - 33, end - 32, end - 1] {
         refused(&whole[..length], " is ", &format!("{length} of {end} bytes"));
@@ -251,7 +251,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
         eventually("a member stops", || [0, 2].iter().any(|id| new.log(*id).contains(refusal)));
         [0, 2].iter().for_each(|id| new.kill(*id));
 
-        // The mistake can be mended, because nothing has begun.
+        // The mistake can be corrected, because the cluster has not bootstrapped.
         fs::remove_dir_all(new.data(2)).unwrap();
         assert_eq!(restore(&new, 2, &first, &[]).2, 0);
         (0..3).for_each(|id| new.start_member(id));
@@ -304,7 +304,7 @@ fn a_backup_holds_all_acknowledged_writes_whatever_member_dies() {
 }
 
 #[test]
-fn without_a_quorum_a_stale_backup_takes_what_one_member_has() {
+fn stale_backup_works_without_a_quorum() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
@@ -459,7 +459,7 @@ fn interrupted_backup_leaves_no_partial_file() {
 
 /// Runs the page's commands in their order. Its cluster is restored from the backup that its first part has taken.
 #[test]
-fn the_page_about_backups_is_real() {
+fn backup_page_commands_work() {
     let old = Cluster::start(3, "");
     old.leader();
     let root = tempfile::tempdir().unwrap();

@@ -172,7 +172,7 @@ fn an_unreadable_data_directory_is_refused() {
         command
     };
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o000)).unwrap();
-    // Nothing is unreadable to the super-user.
+    // Root can read every directory.
     if fs::read_dir(cluster.data(0)).is_err() {
         check_refusal(&mut serve(), 2, &["cannot read data directory", "permission"]);
     }
@@ -220,7 +220,7 @@ fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
 }
 
 #[test]
-fn an_emptied_directory_does_not_come_back_under_its_old_id() {
+fn wiped_member_cannot_rejoin_with_its_old_id() {
     let mut cluster = Cluster::start(3, "");
     let emptied = (cluster.leader() + 1) % 3;
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
@@ -235,7 +235,7 @@ fn an_emptied_directory_does_not_come_back_under_its_old_id() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// Plays a member that names its cluster on two connections and answers no other request. Returns the number of other
+/// Fakes a member that names its cluster on two connections and answers no other request. Returns the number of other
 /// requests.
 fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(members.iter().map(|at| at.to_string())).collect();
@@ -277,7 +277,7 @@ fn unanswered_transfer_is_not_retried() {
 }
 
 #[test]
-fn noise_on_both_ports_ends_in_closed_connections_only() {
+fn garbage_on_both_ports_only_closes_its_connections() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");

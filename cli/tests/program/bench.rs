@@ -41,7 +41,7 @@ fn without_a_cluster(arguments: &[&str], directory: &Path) -> Output {
 }
 
 #[test]
-fn requests_keys_and_sizes_are_as_many_and_as_large_as_was_asked_for() {
+fn request_count_key_count_and_sizes_match_the_options() {
     let cluster = single();
     let sizes = ["--keys", "7", "--key-size", "9", "--value-size", "5"];
     let run =
@@ -71,7 +71,7 @@ fn watches_and_leases_are_held_beside_the_load() {
 }
 
 #[test]
-fn reads_are_of_the_share_and_the_mode_that_were_asked_for() {
+fn read_ratio_and_read_mode_match_the_options() {
     let cluster = Cluster::start(1, "[node]\nparticipant_read = false\n");
     cluster.leader();
     let mixed = ["--requests", "1000", "--reads", "50", "--keys", "10"];
@@ -89,7 +89,7 @@ fn reads_are_of_the_share_and_the_mode_that_were_asked_for() {
 }
 
 #[test]
-fn a_closed_loop_rests_for_the_interval_and_stops_after_the_time() {
+fn closed_loop_honours_interval_and_duration() {
     let cluster = single();
     let run = measure(&cluster, &["--seconds", "1", "--clients", "10", "--interval", "100"]);
     let done = run["done"].as_u64().unwrap();

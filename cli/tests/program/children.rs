@@ -1,4 +1,4 @@
-//! What becomes of the processes that `ios` starts: none outlives its lock, or the command that has started it.
+//! The lifetime of child processes: none outlives its lock, or the `ios` command that started it.
 
 use crate::{
     claims::{Running, command, one_member, outcome, wait_for_lines},
@@ -39,8 +39,8 @@ fn child_of(parent: Pid) -> Pid {
     Pid::from_raw(children.next().unwrap().split(' ').next().unwrap().parse().unwrap()).unwrap()
 }
 
-/// Lets `fault` happen to the holder of a lock, and checks that the next holder finds none of its jobs.
-fn no_job_meets_the_next_holder(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluster, Running) {
+/// Injects `fault` into the holder of a lock, and checks that none of its jobs runs when the next holder starts.
+fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluster, Running) {
     let (mut cluster, _) = one_member();
     let script = format!("setsid='{}'; {ESCAPING}; until [ -e end ]; do sleep 0.02; done", setsid());
     let holder = Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
@@ -56,14 +56,14 @@ fn no_job_meets_the_next_holder(fault: impl FnOnce(&mut Cluster, &Running)) -> (
 #[test]
 fn descendants_end_before_the_lock_is_released() {
     let end = |cluster: &mut Cluster, _: &Running| fs::write(cluster.root.path().join("end"), "").unwrap();
-    let (_cluster, mut holder) = no_job_meets_the_next_holder(end);
+    let (_cluster, mut holder) = assert_no_job_survives(end);
     assert_eq!(holder.exit_code(), Some(0));
     assert!(holder.stderr().contains("ending what it has left running"));
 }
 
 #[test]
 fn descendants_end_when_the_cluster_stops_answering() {
-    let (_cluster, mut holder) = no_job_meets_the_next_holder(|cluster, holder| {
+    let (_cluster, mut holder) = assert_no_job_survives(|cluster, holder| {
         cluster.signal(0, Signal::STOP);
         holder.wait_for_notice("the command was interrupted");
         cluster.signal(0, Signal::CONT);
@@ -73,12 +73,12 @@ fn descendants_end_when_the_cluster_stops_answering() {
 
 #[test]
 fn descendants_end_when_the_holder_is_killed() {
-    no_job_meets_the_next_holder(|_, holder| holder.signal(Signal::KILL));
+    assert_no_job_survives(|_, holder| holder.signal(Signal::KILL));
 }
 
 #[test]
 fn descendants_end_when_the_holder_is_stopped() {
-    let (_cluster, mut holder) = no_job_meets_the_next_holder(|_, holder| holder.signal(Signal::STOP));
+    let (_cluster, mut holder) = assert_no_job_survives(|_, holder| holder.signal(Signal::STOP));
     holder.signal(Signal::CONT);
     assert_eq!(holder.exit_code(), Some(10));
 }
@@ -86,7 +86,7 @@ fn descendants_end_when_the_holder_is_stopped() {
 #[test]
 fn descendants_end_when_the_guard_is_killed() {
     let kill = |_: &mut Cluster, holder: &Running| kill_process(child_of(holder.pid()), Signal::KILL).unwrap();
-    assert_eq!(no_job_meets_the_next_holder(kill).1.exit_code(), Some(128 + 9));
+    assert_eq!(assert_no_job_survives(kill).1.exit_code(), Some(128 + 9));
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn the_command_ends_when_holder_and_guard_are_killed_together() {
 }
 
 #[test]
-fn a_lock_that_is_not_refreshed_sends_sigterm_and_never_counts_as_success() {
+fn unrefreshed_lock_sends_sigterm_and_fails() {
     let (mut cluster, _) = one_member();
     let script = "trap 'echo > terminated; exit 0' TERM; echo > held; sleep 60 & wait";
     let mut holder =
@@ -183,7 +183,7 @@ fn copy_program(to: &Path) {
 }
 
 #[test]
-fn the_command_of_a_watch_ends_with_it_but_a_service_that_it_has_started_stays() {
+fn watch_stops_its_command_but_not_a_started_service() {
     let (cluster, _) = one_member();
     for signal in [Signal::TERM, Signal::KILL] {
         let _ = fs::remove_file(cluster.root.path().join("pids"));

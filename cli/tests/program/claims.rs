@@ -1,4 +1,4 @@
-//! `ios lock` and its relatives with real members and commands: nobody else holds a lock while a command runs under it.
+//! `ios lock` and related commands at real members: a lock is exclusive while a command runs under it.
 
 use crate::fixture::{Cluster, assert_success, eventually, pages::transcript};
 use rustix::process::{Pid, Signal, kill_process};
@@ -105,7 +105,7 @@ fn a_command_under_a_lock_gets_its_token_and_returns_its_code() {
 }
 
 #[test]
-fn a_killed_or_stopped_holder_leaves_no_command_when_another_gets_the_lock() {
+fn command_of_a_dead_holder_ends_before_the_next_acquires() {
     let (cluster, file) = one_member();
     for signal in [Signal::KILL, Signal::STOP] {
         let _ = fs::remove_file(&file);
@@ -121,7 +121,7 @@ fn a_killed_or_stopped_holder_leaves_no_command_when_another_gets_the_lock() {
 }
 
 #[test]
-fn waiting_for_a_lock_ends_at_its_limit() {
+fn lock_wait_times_out() {
     let (cluster, file) = one_member();
     let script = format!("echo > {}; sleep 60", file.display());
     let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
@@ -149,7 +149,7 @@ fn a_signal_ends_a_command_that_is_stopped() {
 }
 
 #[test]
-fn a_command_whose_lock_is_taken_away_is_ended() {
+fn command_is_terminated_when_its_lock_is_lost() {
     let (cluster, file) = one_member();
     let script = format!("echo > {}; sleep 60", file.display());
     let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
@@ -238,7 +238,7 @@ fn the_key_of_a_lock_names_its_holder_but_no_arguments() {
 }
 
 #[test]
-fn other_permits_than_those_of_the_holder_are_an_error() {
+fn mismatched_permit_count_is_an_error() {
     let (cluster, _) = one_member();
     let script = "echo > held; sleep 60";
     let _holder = Running::start(&cluster, &["semaphore", "x", "--permits", "1", "--", "sh", "-c", script]);
@@ -260,7 +260,7 @@ fn a_name_with_data_below_it_gets_advice_that_keeps_the_data() {
 }
 
 #[test]
-fn the_transcripts_of_the_page_about_elections_are_real() {
+fn elections_page_transcripts_match() {
     let (cluster, _) = one_member();
     let mut candidates = Vec::new();
     for (command, answer) in transcript(include_str!("../../../docs/elections.md")) {

@@ -66,7 +66,7 @@ fn temporary_data_is_announced_and_removed() {
 }
 
 #[test]
-fn data_that_a_member_restarted_by_hand_uses_is_never_removed() {
+fn data_of_a_manually_restarted_member_is_kept() {
     let dev = Dev::start(&[]);
     let root = dev.root();
     let restart = dev.commands("serve --id 0 ");

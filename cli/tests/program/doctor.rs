@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean,
-    doctor::{SLOW_ELECTIONS, ask, findings, phase_at_fault},
+    doctor::{SLOW_ELECTIONS, ask, findings, slowest_phase},
     eventually,
     http::get,
 };
@@ -175,6 +175,6 @@ fn stopped_followers_are_named_as_the_cause_of_slow_requests() {
     sleep(Duration::from_millis(500));
     followers.into_iter().for_each(|id| cluster.signal(id, Signal::CONT));
     assert!(put.wait().unwrap().success());
-    eventually("the line is there", || phase_at_fault(&cluster, leader).as_deref() == Some("consensus"));
+    eventually("the line is there", || slowest_phase(&cluster, leader).as_deref() == Some("consensus"));
     assert!(cluster.log(leader).contains("\"requests\":1"), "{}", cluster.log(leader));
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Follows an advice of the form "write KEY = VALUE for member ID into FILE".
-fn write_as_told(finding: &str) {
+fn apply_config_advice(finding: &str) {
     let (setting, rest) = finding.split_once("write ").unwrap().1.split_once(" for member ").unwrap();
     let (id, rest) = rest.split_once(" into '").unwrap();
     let file = rest.split_once('\'').unwrap().0;
@@ -20,7 +20,7 @@ fn write_as_told(finding: &str) {
 }
 
 #[test]
-fn the_advice_of_the_doctor_ends_with_a_healthy_cluster() {
+fn doctor_advice_heals_the_cluster() {
     let mut advised = AdvisedCluster::new();
 
     advised.cluster.kill(0);
@@ -52,7 +52,7 @@ fn the_advice_of_the_doctor_ends_with_a_healthy_cluster() {
         let from = moves(&advised.cluster, 0);
         advised.move_member(0, from, &format!("{}:7999", from.ip()));
         let finding = advised.finding(0, &format!("write {key} = \"{from}\" for member 0"));
-        write_as_told(&finding);
+        apply_config_advice(&finding);
         advised.follow(&finding);
         advised.recover("a member with a wrong port is back");
         assert_eq!(advised.cluster.ios(&["put", key, "1"]), "OK\n");
@@ -60,7 +60,7 @@ fn the_advice_of_the_doctor_ends_with_a_healthy_cluster() {
 }
 
 #[test]
-fn the_advice_about_a_member_that_hangs_ends_with_a_healthy_cluster() {
+fn doctor_advice_heals_a_hung_member() {
     let mut advised = AdvisedCluster::new();
     let id = (advised.cluster.leader() + 1) % 3;
     advised.cluster.signal(id, Signal::STOP);

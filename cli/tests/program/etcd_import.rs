@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, eventually,
-    import::{ADDRESSES, Ended, Import, PAGE, cluster, revision},
+    import::{ADDRESSES, Import, ImportOutput, PAGE, cluster, revision},
     own_address,
     pages::transcript,
 };
@@ -29,7 +29,7 @@ fn import_copies_keys_changes_and_leases() {
             store.commit(&puts.fold(Transaction::new(), Transaction::then)).unwrap();
         }
     }
-    // The source's own client keeps this lease alive, and the import does so in the copy.
+    // The source's own client keeps this lease alive, and the import keeps its copy alive.
     let ttl = Span::secs(4);
     let kept = store.keep_lease(ttl.into()).unwrap();
     store.put_with_lease("kept", "1", kept.id()).unwrap();
@@ -47,7 +47,7 @@ fn import_copies_keys_changes_and_leases() {
     eventually("a lease that nobody refreshes would have ended", || since.elapsed() > Duration::from_nanos(ttl.0));
     assert_eq!(to.ios(&["lease", "show", &kept.id().to_string()]).lines().last(), Some("kept"));
 
-    let Ended { code, answer, .. } = import.end();
+    let ImportOutput { code, answer, .. } = import.end();
     let last = format!(
         "safe to switch: both stores have the same 2000 keys and 1 leases, as of revision {} of etcd",
         revision(&from)
@@ -75,7 +75,7 @@ fn an_interrupted_import_is_started_again() {
     import.expect("2 keys are copied");
     assert_eq!(to.ios(&["ls"]), "a, 2\nc, 1\n");
 
-    // As long as somebody writes, nobody may switch.
+    // Clients must not switch over while the source still gets writes.
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -89,7 +89,7 @@ fn an_interrupted_import_is_started_again() {
     });
     let mut import = Import::start(&to, &source, &["--replace", "--json"]);
     import.expect("3 keys are copied");
-    let Ended { code, answer, .. } = import.end();
+    let ImportOutput { code, answer, .. } = import.end();
     let end: serde_json::Value = serde_json::from_str(&answer).unwrap();
     assert_eq!((code, &end["keys"], &end["etcd_revision"]), (Some(0), &3.into(), &revision(&from).into()));
 }
@@ -116,7 +116,7 @@ fn import_errors_name_their_cause() {
 }
 
 #[test]
-fn the_import_on_the_page_about_moving_is_real() {
+fn migration_page_import_works() {
     let (from, to) = (cluster(), cluster());
     let leases = [(); 2].map(|()| from.ios(&["lease", "grant", "60s"]).trim().to_owned());
     from.ios(&["put", "a", "1", "--lease", &leases[0]]);

@@ -1,5 +1,5 @@
-//! Clients of etcd that watch and write while members are killed and restarted. They speak JSON, and go on elsewhere as
-//! the client libraries do: with the revision after the last event.
+//! Clients of etcd that watch and write while members are killed and restarted. They speak JSON, and fail over as the
+//! client libraries do: from the revision after the last event.
 
 use crate::fixture::{Cluster, eventually};
 use rustix::process::Signal;
@@ -13,18 +13,18 @@ use std::{
 };
 
 /// A member without a leader answers within 5 seconds.
-const ANSWER_WITHIN: Duration = Duration::from_secs(7);
-/// A watch that is silent for so long is opened at another member.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
-const ALL_WITHIN: Duration = Duration::from_secs(100);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
+/// A watch that is idle for this long is reopened at another member.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+const TEST_TIMEOUT: Duration = Duration::from_secs(100);
 const WRITES_MIN: u64 = 20;
 /// The key and the last value in base64.
 const KEY: &str = "aw==";
 const LAST: &str = "ZW5k";
 
-fn post(address: SocketAddr, path: &str, body: &str, patience: Duration) -> io::Result<TcpStream> {
+fn post(address: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::Result<TcpStream> {
     let mut socket = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
     let length = body.len();
     write!(socket, "POST {path} HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}")?;
     Ok(socket)
@@ -35,7 +35,7 @@ fn put(members: &[SocketAddr], value: &str) {
     let body = json!({"key": KEY, "value": value}).to_string();
     let succeeds = |address: &SocketAddr| {
         let mut answer = String::new();
-        let socket = post(*address, "/v3/kv/put", &body, ANSWER_WITHIN);
+        let socket = post(*address, "/v3/kv/put", &body, RESPONSE_TIMEOUT);
         socket.and_then(|mut socket| socket.read_to_string(&mut answer)).is_ok() && answer.contains(" 200 OK")
     };
     assert!(members.iter().cycle().take(1000).any(succeeds), "no member takes a write");
@@ -43,11 +43,11 @@ fn put(members: &[SocketAddr], value: &str) {
 
 /// The events that a watch has seen.
 #[derive(Default)]
-struct Seen {
+struct WatchState {
     /// The version of the key, which is the number of events.
     version: u64,
     revision: u64,
-    /// The highest revision that a notice of progress has named.
+    /// The highest revision that a progress notification has reported.
     progress: u64,
 }
 
@@ -55,7 +55,7 @@ fn number(value: &Value) -> u64 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
 }
 
-impl Seen {
+impl WatchState {
     /// Takes a message of the watch. Returns whether it has the last event.
     fn take(&mut self, message: &Value) -> bool {
         let events = message["events"].as_array().map_or(&[][..], Vec::as_slice);
@@ -72,14 +72,14 @@ impl Seen {
     }
 }
 
-/// Watches the key until its last value. Returns the number of events and of notices of progress.
+/// Watches the key until its last value. Returns the number of events and of progress notifications.
 fn watch(members: &[SocketAddr]) -> (u64, usize) {
-    let (mut seen, mut notices, begun) = (Seen::default(), 0, Instant::now());
+    let (mut seen, mut notices, begun) = (WatchState::default(), 0, Instant::now());
     for address in members.iter().cycle() {
-        assert!(begun.elapsed() < ALL_WITHIN, "the last event does not come; the watch has {}", seen.version);
+        assert!(begun.elapsed() < TEST_TIMEOUT, "the last event does not come; the watch has {}", seen.version);
         let create = json!({"create_request": {"key": KEY, "start_revision": seen.revision + 1}});
         let body = create.to_string() + &json!({"progress_request": {}}).to_string().repeat(20);
-        let Ok(socket) = post(*address, "/v3/watch", &body, SILENCE_MAX) else { continue };
+        let Ok(socket) = post(*address, "/v3/watch", &body, IDLE_TIMEOUT) else { continue };
         // Each message is a line. Between them are the lengths of chunks.
         for line in BufReader::new(socket).lines().map_while(Result::ok).filter(|line| line.starts_with('{')) {
             // The last line before a member dies may be incomplete.
@@ -108,7 +108,7 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
         });
         scope.spawn(|| {
             let (begun, mut written) = (Instant::now(), 0);
-            while (!is_over.load(Ordering::Relaxed) || written < WRITES_MIN) && begun.elapsed() < ALL_WITHIN {
+            while (!is_over.load(Ordering::Relaxed) || written < WRITES_MIN) && begun.elapsed() < TEST_TIMEOUT {
                 put(&members, "MQ==");
                 written += 1;
             }

@@ -51,7 +51,7 @@ fn text_commands_give_the_answers_of_the_go_client_and_reach_other_members() {
 }
 
 #[test]
-fn garbage_and_slow_senders_are_answered_and_hold_nobody_up() {
+fn garbage_and_slow_senders_block_no_other_client() {
     let (_cluster, address) = single();
     let mut slow = connect(address);
     slow.write_all(b"GET /livez HTT").unwrap();
@@ -75,7 +75,7 @@ fn garbage_and_slow_senders_are_answered_and_hold_nobody_up() {
 }
 
 #[test]
-fn a_connection_is_kept_and_takes_several_requests_at_once() {
+fn keep_alive_and_pipelining_work() {
     let (_cluster, address) = single();
     let mut requests = String::new();
     for value in 0..20 {
@@ -112,7 +112,7 @@ fn c5_any_member_serves_any_request_and_clients_need_not_know_the_leader() {
 #[test]
 fn c4_keys_and_values_are_any_bytes() {
     let (cluster, address) = single();
-    let largest: Vec<u8> = (0..3 << 19).map(|place: u32| (place.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    let largest: Vec<u8> = (0..3 << 19).map(|index: u32| (index.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     let json = br#"{"name": "a b", "text": "one; two\nthree"}"#;
     for (path, value) in
         [("/keys/json", &json[..]), ("/keys/a/b%2F%20%ff%0a", &largest), ("/keys/empty", b""), ("/keys/end", b"a\r\n")]
@@ -139,7 +139,7 @@ fn c4_keys_and_values_are_any_bytes() {
 }
 
 #[test]
-fn c3_the_line_end_of_a_command_is_no_data() {
+fn c3_trailing_newline_is_not_stored() {
     let (_cluster, address) = single();
     assert_eq!(status(address, "POST /request", "", b"update C 1\r\n"), 200);
     assert_eq!(get(address, "/keys/C"), (200, "1".to_owned()));
@@ -148,7 +148,7 @@ fn c3_the_line_end_of_a_command_is_no_data() {
 }
 
 #[test]
-fn c1_a_page_cannot_use_a_member_through_its_readers_browser() {
+fn c1_cross_site_browser_requests_are_refused() {
     let (cluster, address) = single();
     let write = "update C 1";
     for headers in [
@@ -181,7 +181,7 @@ pub fn expect(socket: &mut TcpStream, expected: &str) {
 }
 
 #[test]
-fn c2_curl_may_send_a_body_of_unknown_length_and_waits_for_nothing() {
+fn c2_chunked_bodies_and_expect_continue_work() {
     let (cluster, address) = single();
     // As `curl -T - http://...` does.
     let mut socket = connect(address);
@@ -199,7 +199,7 @@ fn c2_curl_may_send_a_body_of_unknown_length_and_waits_for_nothing() {
 }
 
 #[test]
-fn b4_health_and_metrics_are_answered_whatever_else_is_connected() {
+fn b4_idle_connections_do_not_block_health_and_metrics() {
     let (_cluster, address) = single();
     let mut crowd = Vec::new();
     for number in 0..300 {

@@ -26,8 +26,8 @@ fn stop(cluster: &mut Cluster, id: u8) {
 pub fn find(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let found = files.filter_map(|path| {
-        let place = fs::read(&path).unwrap().windows(text.len()).position(|window| window == text)?;
-        Some((path, place))
+        let offset = fs::read(&path).unwrap().windows(text.len()).position(|window| window == text)?;
+        Some((path, offset))
     });
     found.last().expect("it is in one of the files")
 }
@@ -51,9 +51,9 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
 
-    let (file, place) = find(&data.join("log"), b"a-value-to-be-found");
+    let (file, offset) = find(&data.join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
-    bytes[place] ^= 1;
+    bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
     let (code, text) = ios(&["fsck"], &data);
     assert!(code == 8 && text.contains("log: 1 record is corrupt, indexes"), "{code} {text}");
@@ -106,7 +106,7 @@ fn a_directory_without_data_is_refused() {
 }
 
 #[test]
-fn shells_get_their_completions() {
+fn shell_completions_are_generated() {
     for shell in ["bash", "zsh", "fish"] {
         let mut command = Command::new(IOS);
         clean(&mut command);

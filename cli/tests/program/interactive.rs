@@ -56,7 +56,7 @@ fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
 }
 
 #[test]
-fn the_transcript_piped_gives_one_answer_a_line_and_nothing_else() {
+fn piped_input_prints_only_one_answer_per_line() {
     let cluster = single();
     let lines: String = TRANSCRIPT.iter().map(|(line, _)| format!("{line}\n")).collect();
     let answers: String = TRANSCRIPT.iter().map(|(_, answer)| format!("{answer}\n")).collect();
@@ -107,7 +107,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.expect("count\n2\nEnter command: ");
     terminal.type_in("\u{1b}[A\r");
     terminal.expect("count\n2\nEnter command: ");
-    // A command that lasts ends with Ctrl-C, and the prompt comes back.
+    // A long-running command ends with Ctrl-C, and the prompt returns.
     terminal.type_in("watch A --from 1\r");
     terminal.expect("2 put A, 1\n");
     terminal.type_in("\u{3}");

@@ -43,7 +43,7 @@ fn fill(cluster: &Cluster) {
 }
 
 #[test]
-fn bytes_of_files_and_pipes_are_written_and_read_as_they_are() {
+fn binary_values_round_trip_through_files_and_pipes() {
     let cluster = single();
     let bytes: Vec<u8> = (0..=255).chain(*b"\r\n\n").collect();
     let file = cluster.root.path().join("value");
@@ -71,7 +71,7 @@ fn bytes_of_files_and_pipes_are_written_and_read_as_they_are() {
 }
 
 #[test]
-fn what_cannot_be_printed_is_an_error() {
+fn failed_output_is_an_error() {
     let cluster = single();
     cluster.ios(&["put", "key", "value"]);
     let full = File::options().write(true).open("/dev/full").unwrap();
@@ -146,7 +146,7 @@ fn lists_counts_and_deletions_keep_to_a_prefix() {
 }
 
 #[test]
-fn a_list_of_many_replies_shows_one_state() {
+fn paginated_list_is_consistent() {
     let cluster = single();
     fill(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! Members with programs of different levels work together under load, and are upgraded one by one.
+//! Members at different feature levels work together under load, through a rolling upgrade.
 
 use crate::{fixture::Cluster, members::Load};
 

@@ -1,4 +1,4 @@
-//! A member that has lost its disk comes back with an empty one, which gets the vote of the old one.
+//! Disk replacement: a member that has lost its disk rejoins with an empty one, which inherits the vote.
 
 use crate::fixture::{
     Cluster, IOS, eventually,
@@ -48,7 +48,7 @@ fn a_replacement_continues_after_a_restart() {
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    // With its mark, the disk would take the vote back after it was replaced itself.
+    // With the `JOINING` file, the disk would take the vote back after it was replaced itself.
     eventually("it is no longer marked as new", || !Directory::is_joining(&cluster.data(lost)));
 }
 

@@ -83,7 +83,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
     }
     // The file still lists the removed members.
     cluster.ios(&["health"]);
-    leaving.into_iter().for_each(|id| cluster.forget_machine(id));
+    leaving.into_iter().for_each(|id| cluster.remove_machine(id));
     let staying = voters(&cluster);
     assert!(staying.len() == 3 && leaving.iter().all(|id| !staying.contains(id)), "{staying:?}");
 
@@ -97,13 +97,13 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
 
     // Recovery must not overlook members that run.
     cluster.kill(3);
-    cluster.forget_machine(4);
+    cluster.remove_machine(4);
     let (code, why) = refusal(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
     assert!(code == 2 && why.contains("has the members n4, which may still run"), "{why}");
 }
 
 #[test]
-fn a_client_finds_the_new_members_when_the_only_one_that_it_knew_dies() {
+fn client_discovers_new_members_when_its_only_endpoint_dies() {
     let mut cluster = Cluster::start(1, "");
     let load = Load::start(&cluster);
     assert_eq!([join(&mut cluster), join(&mut cluster)], [1, 2]);
@@ -156,7 +156,7 @@ fn a_single_member_gets_a_second_only_by_force() {
     cluster.ios(&["member", "add", "1", "--force"]);
     cluster.ios(&["member", "remove", "0"]);
     assert_eq!(cluster.wait(0), Some(0));
-    cluster.forget_machine(0);
+    cluster.remove_machine(0);
     assert_eq!(cluster.ios(&["get", "a"]), "1\n");
 }
 

@@ -62,7 +62,7 @@ fn read_metrics(page: &str) -> Families {
 }
 
 #[test]
-fn every_line_of_the_metrics_is_in_the_format_and_the_numbers_move() {
+fn metrics_are_well_formed_and_change_with_load() {
     let (cluster, address) = single();
     let (code, page) = get(address, "/metrics");
     assert_eq!(code, 200);

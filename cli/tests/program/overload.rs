@@ -1,10 +1,10 @@
-//! Requests that wait for a quorum do not multiply.
+//! Retries of requests that wait for a quorum do not duplicate log entries.
 
 use crate::fixture::{Cluster, http::ask};
 use rustix::process::Signal;
 use std::{fs, thread, time::Duration};
 
-/// The gateway repeats a request that gets no answer. The leader must recognise the repeats.
+/// The gateway retries a request that gets no answer. The leader must deduplicate the retries.
 #[test]
 fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     const PUTS: u64 = 10;

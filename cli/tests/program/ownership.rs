@@ -1,4 +1,4 @@
-//! A lack of permission is not taken for damage.
+//! A permission error is not reported as disk damage.
 
 use crate::fixture::{
     assert_success, code_and_text,
@@ -10,7 +10,7 @@ use std::{
 };
 
 #[test]
-fn a_file_without_permission_is_named_and_not_taken_for_a_broken_disk() {
+fn permission_error_is_not_reported_as_disk_damage() {
     let (cluster, program) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
     let mut member = as_service(&program, &serve).stderr(std::process::Stdio::null()).spawn().unwrap();

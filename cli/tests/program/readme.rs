@@ -35,7 +35,7 @@ fn rust_example_of_the_readme_runs() {
 }
 
 #[test]
-fn the_transcripts_of_the_store_page_are_real() {
+fn store_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let (script, expected) = script(&transcript(STORE));

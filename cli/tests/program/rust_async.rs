@@ -81,7 +81,7 @@ fn dropped_acquire_leaves_the_queue_and_dropped_guard_releases() {
         waiting.abort();
         wait_for_count(&store, "job/", 1).await;
         drop(guard);
-        // These are dropped at any stage: before the grant, in the queue, or when they have just got the lock.
+        // These futures are dropped at any stage: before the grant, in the queue, or when they have just got the lock.
         for millis in 0..20 {
             drop(timeout(Duration::from_millis(millis), lock.clone().acquire()).await);
         }

@@ -123,7 +123,7 @@ fn an_election_shows_its_leaders_one_after_the_other() {
 }
 
 #[test]
-fn a_kept_lease_outlives_its_time_until_it_or_its_store_is_dropped() {
+fn keep_alive_renews_a_lease_until_it_or_its_store_is_dropped() {
     let (cluster, store) = one_member();
     let other = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
     let put = |store: &Store, key: &[u8], lease| {

@@ -1,4 +1,4 @@
-//! Keys that end by themselves: `ios register` and `ios put --ttl`.
+//! Ephemeral keys: `ios register` and `ios put --ttl`.
 
 use crate::{
     claims::{Running, one_member, outcome, wait_for_lines},
@@ -22,7 +22,7 @@ fn a_registered_key_exists_exactly_while_the_command_runs() {
 }
 
 #[test]
-fn a_registered_key_comes_back_while_the_command_runs_on() {
+fn registered_key_is_recreated_while_the_command_runs() {
     let (mut cluster, _) = one_member();
     let script = "echo >> starts; exec sleep 60";
     let mut service = Running::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
@@ -41,7 +41,7 @@ fn a_registered_key_comes_back_while_the_command_runs_on() {
 }
 
 #[test]
-fn a_command_that_ends_during_an_outage_is_not_reported_to_run_on() {
+fn command_that_exits_during_an_outage_is_not_reported_as_running() {
     let (mut cluster, _) = one_member();
     // The command ends while the first renewal of the outage waits for its answer.
     let script = "echo > started; until [ -e end ]; do sleep 0.02; done; sleep 0.8; exit 42";

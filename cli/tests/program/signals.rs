@@ -1,4 +1,4 @@
-//! Signals for the commands that run for a long time: ignored ones stay ignored, and a reload ends nothing.
+//! Signal handling of long-running commands: ignored signals stay ignored, and a reload does not stop them.
 
 use crate::{
     claims::{Running, command, one_member, wait_for_lines},

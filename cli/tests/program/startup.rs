@@ -189,8 +189,8 @@ fn listen_addresses_differ_from_advertised_ones() {
         let mut member = Process::start(&mut serve);
         drop(connect(peer));
         eventually("it is ready", || get(single.http, "/readyz").0 == 200);
-        let told = ask_report(single.client, Span::secs(5)).unwrap().client_addresses;
-        assert_eq!(told[&NodeId(0)], "192.0.2.1:2", "clients are told where they reach it");
+        let advertised = ask_report(single.client, Span::secs(5)).unwrap().client_addresses;
+        assert_eq!(advertised[&NodeId(0)], "192.0.2.1:2", "clients are told where they reach it");
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
     }
 }

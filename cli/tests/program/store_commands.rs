@@ -63,7 +63,7 @@ fn repl_splits_a_line_that_writes_a_key_twice() {
 }
 
 #[test]
-fn numbers_are_added_to_and_errors_name_the_key() {
+fn add_increments_numbers_and_errors_name_the_key() {
     let cluster = start("");
     check(&cluster, &["incr", "n"], "1\n", 0);
     check(&cluster, &["incr", "n", "-5"], "-4\n", 0);
@@ -108,7 +108,7 @@ fn old_states_are_read_until_they_are_compacted() {
 }
 
 #[test]
-fn a_lease_deletes_its_keys_unless_it_is_kept() {
+fn lease_deletes_its_keys_unless_kept_alive() {
     let cluster = start("");
     let grant = |ttl| cluster.ios(&["lease", "grant", ttl]).trim().to_owned();
     let lease = grant("60s");
@@ -129,7 +129,7 @@ fn a_lease_deletes_its_keys_unless_it_is_kept() {
     let late = format!("ios: not done: lease {lease} has ended or never existed\n");
     check(&cluster, &["put", "a", "1", "--lease", &lease], &late, 4);
 
-    // Two short leases, one of them kept.
+    // Two short leases, one of them kept alive.
     let [kept, left] = [grant("3s"), grant("3s")];
     let mut command = cluster.command(&["lease", "keep", &kept]);
     let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -144,7 +144,7 @@ fn a_lease_deletes_its_keys_unless_it_is_kept() {
 }
 
 #[test]
-fn an_export_holds_everything_and_another_cluster_takes_it() {
+fn export_is_complete_and_imports_into_another_cluster() {
     let (old, new) = (start(""), start(""));
     let lease = old.ios(&["lease", "grant", "60s"]).trim().to_owned();
     let puts: String = (0..3000).map(|key| format!("put k{key:04} {key}\n")).collect();
@@ -172,7 +172,7 @@ fn an_export_holds_everything_and_another_cluster_takes_it() {
     let listed = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
     assert_eq!(listed(&new), listed(&old));
     assert_eq!(new.command(&["get", "k\u{1}\"\\", "--raw"]).output().unwrap().stdout, bytes);
-    // Revisions go on above those of the old cluster.
+    // Revisions continue above those of the old cluster.
     let revision = |cluster: &Cluster| cluster.status(0).unwrap().revision;
     assert!(revision(&new) > revision(&old));
     // Keys of one lease belong to one lease again.
@@ -181,7 +181,7 @@ fn an_export_holds_everything_and_another_cluster_takes_it() {
     assert!(shown.contains(" of 60s left\nk0007\nk0009\nk1500\n"), "{shown}");
     assert!(shown.contains(" of 70s left\nk0010\n"), "{shown}");
 
-    // A part, through a pipe. Other keys stay.
+    // A partial export, through a pipe. Other keys stay.
     let part = old.command(&["export", "k000"]).output().unwrap().stdout;
     new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
     let output = pipe(&new, &["import", "--replace"], &part);

@@ -18,7 +18,7 @@ use std::{
 const OPERATIONS: u32 = 1000;
 /// Number of runs of `ios put` and `ios get`.
 const RUNS: u32 = 20;
-/// Twice in this many runs the cluster has no quorum for a moment: a member hangs, and a member restarts.
+/// Twice in this many runs, the cluster briefly loses its quorum: once a member hangs, and once a member restarts.
 const DISTURBED: u32 = 10;
 
 /// A cluster of three whose first member is dead, and a cluster of one at the address of that member.

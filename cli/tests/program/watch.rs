@@ -13,13 +13,13 @@ use std::{
 };
 
 /// A running `ios watch`. Dropping it ends the process.
-struct Watching {
+struct WatchProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     _errors: BufReader<ChildStderr>,
 }
 
-impl Watching {
+impl WatchProcess {
     /// Returns once the watch has a revision to begin with.
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
         let mut command = cluster.command(&["watch"]);
@@ -37,7 +37,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for WatchProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -49,7 +49,7 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "conf/a", "0"]);
-    let mut watching = Watching::start(&cluster, &["conf/"]);
+    let mut watching = WatchProcess::start(&cluster, &["conf/"]);
     for round in 1..=6u8 {
         cluster.ios(&["put", "other", "x"]);
         cluster.ios(&["put", "conf/a", &round.to_string()]);
@@ -73,7 +73,7 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
         assert_eq!([next(), next()], [format!("put conf/a, {round}"), format!("put conf/b, {round}")]);
     }
     assert_eq!(next(), "delete conf/a");
-    let mut again = Watching::start(&cluster, &["--key", "conf/a", "--from", "1", "-o", "json"]);
+    let mut again = WatchProcess::start(&cluster, &["--key", "conf/a", "--from", "1", "-o", "json"]);
     let first: serde_json::Value = serde_json::from_str(&again.line()).unwrap();
     assert_eq!((&first["event"], &first["value"], &first["version"]), (&"put".into(), &"0".into(), &1.into()));
     let second: serde_json::Value = serde_json::from_str(&again.line()).unwrap();
@@ -111,7 +111,7 @@ fn a_failed_command_is_retried_with_backoff() {
 }
 
 #[test]
-fn a_command_goes_on_after_changes_that_are_compacted() {
+fn watch_command_continues_after_compaction() {
     let (cluster, _) = one_member();
     (0..4).for_each(|_| _ = cluster.ios(&["put", "conf/a", "1"]));
     let latest: serde_json::Value = serde_json::from_str(&cluster.ios(&["get", "conf/a", "-o", "json"])).unwrap();
@@ -123,14 +123,14 @@ fn a_command_goes_on_after_changes_that_are_compacted() {
 }
 
 #[test]
-fn the_transcripts_of_the_page_about_watches_are_real() {
+fn watches_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     let mut watching = None;
     for (command, answer) in transcript(include_str!("../../../docs/watching.md")) {
         let words: Vec<&str> = command.split(' ').skip(1).collect();
         match words[0] {
-            "watch" => watching = Some((Watching::start(&cluster, &words[1..]), answer)),
+            "watch" => watching = Some((WatchProcess::start(&cluster, &words[1..]), answer)),
             _ => assert_eq!(cluster.ios(&words), answer, "{command}"),
         }
     }
@@ -143,7 +143,7 @@ fn every_deletion_of_a_large_revision_has_its_previous_value() {
     let cluster = Cluster::start(1, "");
     let store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
     (0..9).for_each(|key| _ = store.put(format!("big/{key}"), vec![b'v'; 600_000]).unwrap());
-    let mut watching = Watching::start(&cluster, &["big/", "-o", "json"]);
+    let mut watching = WatchProcess::start(&cluster, &["big/", "-o", "json"]);
     cluster.ios(&["txn", "delete --prefix big/"]);
     cluster.ios(&["put", "big/last", "1"]);
     for key in 0..9 {
@@ -157,7 +157,7 @@ fn every_deletion_of_a_large_revision_has_its_previous_value() {
 fn a_watch_from_revision_zero_begins_now_as_in_etcdctl() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "old"]);
-    let mut watching = Watching::start(&cluster, &["conf/", "--prefix", "--rev", "0"]);
+    let mut watching = WatchProcess::start(&cluster, &["conf/", "--prefix", "--rev", "0"]);
     cluster.ios(&["put", "conf/a", "new"]);
     assert!(watching.line().ends_with("put conf/a, new"));
 }

@@ -7,7 +7,7 @@ pub const PAGE: &str = "docs/prototype-faults.md";
 /// Number of faults on the page. None is ever removed, because each may come back.
 pub const FAULTS: usize = 23;
 
-/// One row of the table: the tests that keep the fault out, and how it was put back to check them.
+/// One row of the table: the regression tests of a fault, and how it was reintroduced to check them.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,

@@ -1,8 +1,8 @@
 //! Tidiness as a test: the tree follows the rules of CONTRIBUTING.md, and everything that pages name exists.
 //!
-//! Rules look at a [`Tree`], which is text by path, so that each of them can be shown to fire on a tree made up for it.
+//! Rules check a [`Tree`] of file contents by path, so each rule can be tested on a synthetic tree.
 
-mod circles;
+mod cycles;
 mod faults;
 mod pages;
 mod rules;

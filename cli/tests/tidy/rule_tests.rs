@@ -1,6 +1,6 @@
-//! Each rule fires on a tree made up to break it, and only there.
+//! Each rule fires on a synthetic tree that violates it, and only there.
 
-use crate::{circles, faults, pages, rules, tree::Tree};
+use crate::{cycles, faults, pages, rules, tree::Tree};
 
 const CORE: &str =
     "[package]\nname = \"iosdb-core\"\n[dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
@@ -10,9 +10,9 @@ fn manifest(name: &str, dependencies: &[&str]) -> String {
     format!("[package]\nname = \"{name}\"\npublish = false\n[dependencies]\n{uses}[lints]\nworkspace = true\n")
 }
 
-/// A tree without fault.
+/// A tree without violations.
 fn tidy() -> Tree {
-    let mut tree = Tree::made_up(&[
+    let mut tree = Tree::synthetic(&[
         ("core/Cargo.toml", CORE),
         ("core/src/lib.rs", "//! The core.\n#![no_std]\n#![forbid(unsafe_code)]\n#[cfg(test)]\nextern crate std;\n"),
         (
@@ -49,7 +49,7 @@ fn page_of_faults() -> String {
     format!("| # | fault | tests | put back |\n| --- | --- | --- | --- |\n{rows}")
 }
 
-/// What a rule says when one file is replaced or added.
+/// The output of a rule when one file is replaced or added.
 fn check(rule: rules::Rule, path: &str, text: &str) -> String {
     let mut tree = tidy();
     tree.files.insert(path.to_string(), text.to_string());
@@ -118,7 +118,7 @@ fn every_rule_fires() {
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
         (pages::short_pages, "README.md", &endless, "README.md: 10000 bytes, more than 8192"),
-        (circles::import_circles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
+        (cycles::import_cycles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
         (faults::prototype_faults, faults::PAGE, &renumbered, "has not one row for each"),
         (faults::prototype_faults, faults::PAGE, &gone, "fault 1 names scenarios/gone.ios"),

@@ -1,7 +1,7 @@
 //! The rules for code. Each returns one sentence for each violation.
 
 use crate::{
-    circles::import_circles,
+    cycles::import_cycles,
     faults::prototype_faults,
     pages::{named_files, recipes, short_pages},
     tree::Tree,
@@ -23,7 +23,7 @@ pub const ALL: [Rule; 18] = [
     linter_files,
     manifests,
     arrows,
-    import_circles,
+    import_cycles,
     named_files,
     recipes,
     short_pages,
@@ -131,10 +131,13 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
 
 /// The protocol moves batches of bytes and must not know what they mean: `Node` alone is generic over a service.
 pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
-    const KEPT_OUT: [&str; 4] = ["core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
+    const PROTOCOL_FOLDERS: [&str; 4] =
+        ["core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
     const TRACES: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
     let mut problems = Vec::new();
-    for (path, text) in tree.ending(".rs").filter(|(path, _)| KEPT_OUT.iter().any(|kept| path.starts_with(kept))) {
+    for (path, text) in
+        tree.ending(".rs").filter(|(path, _)| PROTOCOL_FOLDERS.iter().any(|kept| path.starts_with(kept)))
+    {
         let code = text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//"));
         let traces = code.filter(|(line, _)| TRACES.iter().any(|trace| line.contains(trace)));
         problems.extend(traces.map(|(_, number)| format!("{path}:{number}: the protocol must not know the service")));
@@ -142,7 +145,7 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The event loop exchanges only messages with the client side, and does not know what that speaks or serves.
+/// The event loop exchanges only messages with the client side, and knows none of its protocols.
 pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("runtime/src/event_loop")) {
@@ -154,7 +157,7 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// A crate's own linter file would replace the root's, bans and all.
+/// A crate's own linter file would replace the root's, including its bans.
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let own = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
@@ -179,7 +182,7 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The arrows on the architecture page are those of the manifests, and none points the wrong way.
+/// The dependency graph in ARCHITECTURE.md matches the manifests, and respects the layering.
 pub fn arrows(tree: &Tree) -> Vec<String> {
     let members = members(tree);
     let names: BTreeSet<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
@@ -188,7 +191,7 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
     for (name, manifest) in &members {
         let mut used: BTreeSet<String> =
             dependencies(manifest).map(|(used, _)| used).filter(|used| names.contains(used.as_str())).collect();
-        // The tests of the core may run nodes with the store. Cargo refuses any other circle.
+        // The tests of the core may run nodes with the store. Cargo refuses any other cycle.
         if name == "iosdb-core" {
             used.remove("iosdb-store");
         }
@@ -230,7 +233,7 @@ fn may_depend(from: &str, to: &str) -> bool {
     to.strip_prefix("iosdb-").is_some_and(|to| allowed.contains(&to))
 }
 
-/// A committed scenario is a regression test, so it passes; what fails lives in a folder that is not committed.
+/// A committed scenario is a regression test, so it passes; failing ones stay in a folder that is not committed.
 pub fn scenarios(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.ending(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {

@@ -1,4 +1,4 @@
-//! The workspace as text by path.
+//! The files of the workspace, as contents by path.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -9,8 +9,8 @@ pub struct Tree {
     pub files: BTreeMap<String, String>,
 }
 
-/// Files and folders that a program writes.
-pub const LEFT_OUT: [&str; 6] = [".git", "target", "failing", "artifacts", "corpus", "coverage"];
+/// Generated files and folders, which the rules ignore.
+pub const IGNORED: [&str; 6] = [".git", "target", "failing", "artifacts", "corpus", "coverage"];
 
 impl Tree {
     /// The tree this test was built from.
@@ -27,7 +27,7 @@ impl Tree {
             let name = entry.file_name().into_string().expect("names in the workspace are text");
             let path = format!("{prefix}{name}");
             if entry.path().is_dir() {
-                if !LEFT_OUT.contains(&name.as_str()) {
+                if !IGNORED.contains(&name.as_str()) {
                     self.read(&entry.path(), &format!("{path}/"));
                 }
             } else {
@@ -38,11 +38,11 @@ impl Tree {
     }
 
     /// A tree of these files.
-    pub fn made_up(files: &[(&str, &str)]) -> Self {
+    pub fn synthetic(files: &[(&str, &str)]) -> Self {
         Tree { files: files.iter().map(|(path, text)| (path.to_string(), text.to_string())).collect() }
     }
 
-    /// Files whose path ends like this.
+    /// The files whose path ends with `end`.
     pub fn ending(&self, end: &str) -> impl Iterator<Item = (&str, &str)> {
         self.files
             .iter()

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, Index, Input,
-    NodeConfig, NodeId, Options, Output, Persistence, RamCluster, RamDisk, Replica, Request, Sequence, SessionId, Span,
-    Step, StepObserver, Stretch, Time, Turn, Waiter,
+    Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, EpochConfiguration,
+    Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, Persistence, RamCluster, RamDisk, Replica, Request,
+    Sequence, SessionId, Span, StepObserver, Time, Turn, Waiter,
     journal::{self, Journal},
     message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
 };
@@ -34,7 +34,7 @@ fn formatted(node: u8, config: &NodeConfig) -> RamDisk {
 
 // ---- The replica alone.
 
-struct Member {
+struct BenchReplica {
     replica: Replica,
     journal: Journal,
     rng: ChaCha8Rng,
@@ -42,13 +42,13 @@ struct Member {
     out: Vec<Output>,
 }
 
-impl Member {
+impl BenchReplica {
     fn turn<R>(&mut self, now: Time, act: impl FnOnce(&mut Replica, &mut Turn) -> R) -> R {
         let Self { replica, journal, rng, out, .. } = self;
         act(replica, &mut Turn { now, rng, journal, out })
     }
 
-    /// Does what a node does for its replica, without a service.
+    /// Drives the replica as a node does, without a service.
     fn settle(&mut self, now: Time) {
         self.turn(now, Replica::release);
         while self.applied < self.replica.log().commit_index() {
@@ -56,7 +56,7 @@ impl Member {
             let index = self.applied;
             self.turn(now, |replica, turn| drop(replica.take_waiters(turn, index)));
         }
-        if self.replica.wants_opening() {
+        if self.replica.wants_to_open_window() {
             self.turn(now, |replica, turn| replica.open_window(turn, Time::ZERO));
         }
     }
@@ -64,7 +64,7 @@ impl Member {
 
 /// Three replicas that agree on batches without executing them.
 pub struct ReplicaCluster {
-    members: Vec<Member>,
+    members: Vec<BenchReplica>,
     spare: Vec<Output>,
     now: Time,
     leader: usize,
@@ -80,10 +80,10 @@ impl ReplicaCluster {
             let disk = &mut formatted(node, &config);
             let (journal, recovered) = Journal::open(NodeId(node), genesis, options, disk).expect("a fresh disk opens");
             let mut rng = ChaCha8Rng::seed_from_u64(u64::from(node));
-            let genesis = Stretch::genesis(config.configuration.clone());
+            let genesis = EpochConfiguration::genesis(config.configuration.clone());
             let voting = (ConfigurationHistory::new(config.configuration.clone()), genesis);
             let replica = Replica::new(&config, recovered, voting, journal.ticket(), Time::ZERO, &mut rng);
-            Member { replica, journal, rng, applied: Index::ZERO, out: Vec::new() }
+            BenchReplica { replica, journal, rng, applied: Index::ZERO, out: Vec::new() }
         });
         let mut cluster = Self { members: members.collect(), spare: Vec::new(), now: Time::ZERO, leader: 0 };
         cluster.elect();
@@ -107,7 +107,7 @@ impl ReplicaCluster {
             }
         }
         self.exchange();
-        let leads = |member: &Member| member.replica.role() == Role::Leader;
+        let leads = |member: &BenchReplica| member.replica.role() == Role::Leader;
         self.leader = self.members.iter().position(leads).expect("just seen");
     }
 
@@ -167,7 +167,7 @@ impl ReplicaCluster {
     }
 }
 
-fn member_id(member: &Member) -> NodeId {
+fn member_id(member: &BenchReplica) -> NodeId {
     member.replica.id()
 }
 
@@ -183,7 +183,7 @@ pub struct NodeCluster {
 struct Replies(u64);
 
 impl StepObserver for Replies {
-    fn observe(&mut self, step: &Step<'_>) {
+    fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
                 Output::Reply { .. } => self.0 += 1,

@@ -3,8 +3,8 @@
 
 use super::{
     Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown, below,
-    links::{Learned, State},
-    operations::{Inquiry, Kind, Phase, SessionRequest, Tag, Try},
+    links::{Learned, LinkState},
+    operations::{Attempt, Inquiry, OperationKind, Phase, SessionRequest, Tag},
     session::Session,
 };
 use crate::{
@@ -23,36 +23,36 @@ pub(super) type Source = (EndpointId, Tag);
 /// knowing it.
 const OVERLOADED_ATTEMPTS: u32 = 4;
 
-/// The longest hint of an overloaded node that is followed.
+/// The longest retry delay that an overloaded node may request.
 const HINT_MAX: Span = Span::secs(5);
 
-/// Number of refusals for lack of a leader after which the wait stops doubling, because an election is soon over.
+/// Number of refusals for lack of a leader after which the backoff stops doubling, because an election is soon over.
 const ELECTION_STEPS: u32 = 3;
 
-/// After this many more, about 400 ms by default, the wait doubles again. Otherwise many clients would load a cluster
-/// that may have no leader for hours.
+/// After this many more, about 400 ms by default, the backoff doubles again. Otherwise many clients would load a
+/// cluster that may have no leader for hours.
 const ELECTION_TRIES: u32 = 12;
 
 impl Client {
     pub(super) fn connected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
         match self.links.state(endpoint) {
-            State::Connecting { .. } => {
-                let connection = self.draw_tag();
+            LinkState::Connecting { .. } => {
+                let connection = self.next_tag();
                 self.links.greet(endpoint, connection, turn.now);
                 let caller = Caller::ANONYMOUS.with_program(&self.options.program);
                 let request = ClientRequest::new(connection.0, Body::Members).by(caller);
                 turn.out.push(ClientOutput::Send { endpoint, request });
             }
-            State::Down => {
+            LinkState::Down => {
                 turn.ignore(IgnoredAnswer::NotConnected);
                 turn.out.push(ClientOutput::Disconnect { endpoint });
             }
-            State::Greeted { .. } | State::Up { .. } => turn.ignore(IgnoredAnswer::NotConnected),
+            LinkState::Greeted { .. } | LinkState::Up { .. } => turn.ignore(IgnoredAnswer::NotConnected),
         }
     }
 
     pub(super) fn disconnected(&mut self, turn: &mut Turn, endpoint: EndpointId) {
-        if self.links.state(endpoint) == State::Down {
+        if self.links.state(endpoint) == LinkState::Down {
             turn.ignore(IgnoredAnswer::NotConnected);
         } else {
             self.lose_link(turn, endpoint);
@@ -60,43 +60,43 @@ impl Client {
     }
 
     pub(super) fn receiving(&mut self, turn: &mut Turn, endpoint: EndpointId) {
-        if matches!(self.links.state(endpoint), State::Up { .. }) {
-            self.links.hear(endpoint, turn.now);
+        if matches!(self.links.state(endpoint), LinkState::Up { .. }) {
+            self.links.record_response(endpoint, turn.now);
         }
     }
 
     pub(super) fn received(&mut self, turn: &mut Turn, endpoint: EndpointId, response: ClientResponse) {
         let connection = match self.links.state(endpoint) {
-            State::Up { connection } => connection,
-            State::Greeted { connection } => {
+            LinkState::Up { connection } => connection,
+            LinkState::Greeted { connection } => {
                 match response {
                     ClientResponse::Members { tag, node, cluster, members } if Tag(tag) == connection => {
-                        self.introduced(turn, (endpoint, connection), node, cluster, members);
+                        self.handle_members(turn, (endpoint, connection), node, cluster, members);
                     }
                     // Before the member has named its cluster, its answers to other requests do not count.
                     _ => turn.ignore(IgnoredAnswer::Unasked),
                 }
                 return;
             }
-            State::Down | State::Connecting { .. } => {
+            LinkState::Down | LinkState::Connecting { .. } => {
                 turn.ignore(IgnoredAnswer::NotConnected);
                 return;
             }
         };
-        self.links.hear(endpoint, turn.now);
+        self.links.record_response(endpoint, turn.now);
         match response {
             ClientResponse::Registered { tag, session, ttl } => {
                 self.registered(turn, (endpoint, connection), Tag(tag), session, ttl);
             }
             ClientResponse::Written { session, sequence, revision, payload } => {
-                match self.holder(RequestKey::Write(session, sequence)) {
+                match self.pending_operation(RequestKey::Write(session, sequence)) {
                     Some(tag) => {
                         self.done(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload })
                     }
                     None => turn.ignore(IgnoredAnswer::Unasked),
                 }
             }
-            ClientResponse::Read { tag, revision, payload } => match self.holder(RequestKey::Tag(tag)) {
+            ClientResponse::Read { tag, revision, payload } => match self.pending_operation(RequestKey::Tag(tag)) {
                 Some(tag) if self.session_request_of(tag).is_none() => {
                     self.done(turn, (endpoint, connection), tag, Outcome::Done { revision, reply: payload });
                 }
@@ -117,11 +117,11 @@ impl Client {
             ClientResponse::Members { tag, node, cluster, members }
                 if Tag(tag) == connection && self.links.take_members_request(endpoint) =>
             {
-                self.introduced(turn, (endpoint, connection), node, cluster, members);
+                self.handle_members(turn, (endpoint, connection), node, cluster, members);
             }
             ClientResponse::Members { tag: ANNOUNCEMENT, members, .. } => self.learn(turn, members),
             ClientResponse::Progress { request, is_pending } => {
-                self.progressed(turn, (endpoint, connection), request, is_pending);
+                self.handle_progress(turn, (endpoint, connection), request, is_pending);
             }
             ClientResponse::Welcome { .. }
             | ClientResponse::Status { .. }
@@ -133,16 +133,16 @@ impl Client {
         }
     }
 
-    /// Handles the answer to an inquiry. A late one has shown that the node is alive, and nothing else.
-    fn progressed(&mut self, turn: &Turn, (endpoint, connection): Source, request: RequestKey, is_pending: bool) {
-        let Some(tag) = self.holder(request) else { return };
+    /// Handles the answer to an inquiry. A late answer only shows that the node is alive.
+    fn handle_progress(&mut self, turn: &Turn, (endpoint, connection): Source, request: RequestKey, is_pending: bool) {
+        let Some(tag) = self.pending_operation(request) else { return };
         let Phase::Open(open) = self.operations.get_mut(tag).phase() else { return };
         if (open.endpoint, open.connection) != (endpoint, connection) || open.inquiry != Inquiry::Sent {
             return;
         }
         let open = match is_pending {
             true => open.extended(turn.now, self.links.timeout(endpoint)),
-            false => Try { inquiry: Inquiry::Denied, ..open },
+            false => Attempt { inquiry: Inquiry::Denied, ..open },
         };
         self.operations.set_phase(tag, Phase::Open(open));
         self.session.iter_mut().filter(|_| is_pending).for_each(Session::hold_back);
@@ -150,7 +150,7 @@ impl Client {
 
     /// Handles a member's answer about itself. Only a member of the client's cluster gets further requests, and only
     /// its information about other members is used.
-    fn introduced(
+    fn handle_members(
         &mut self,
         turn: &mut Turn,
         (endpoint, connection): Source,
@@ -158,14 +158,14 @@ impl Client {
         cluster: Option<ClusterFacts>,
         members: BTreeMap<NodeId, String>,
     ) {
-        self.cluster.hear(self.links.address(endpoint), node, cluster, &members);
+        self.cluster.record_response(self.links.address(endpoint), node, cluster, &members);
         if let Some(ClusterFacts { id, .. }) = cluster
             && self.cluster.chosen() == Some(id)
         {
             self.links.confirm(endpoint, connection, node);
-            self.links.hear(endpoint, turn.now);
+            self.links.record_response(endpoint, turn.now);
             self.links.take_members_request(endpoint);
-            self.cluster.take_home();
+            self.cluster.take_chosen_address();
             turn.note(ClientNote::Identified { endpoint, node });
             self.learn(turn, members);
             return;
@@ -198,15 +198,17 @@ impl Client {
     }
 
     /// The operation that waits for the answer to a request, if that request was sent.
-    fn holder(&self, request: RequestKey) -> Option<Tag> {
+    fn pending_operation(&self, request: RequestKey) -> Option<Tag> {
         match request {
-            RequestKey::Write(id, sequence) => self.session.as_ref().filter(|s| s.id() == id)?.holder(sequence),
+            RequestKey::Write(id, sequence) => {
+                self.session.as_ref().filter(|s| s.id() == id)?.pending_operation(sequence)
+            }
             // Ignores forged answers: a write is never answered by its tag, and only requests that were sent have an
             // answer.
             RequestKey::Tag(tag) => {
                 let operation = self.operations.get(Tag(tag))?;
-                let asked = operation.first_sent.is_some() && !operation.is_write();
-                asked.then_some(Tag(tag))
+                let was_sent = operation.first_sent.is_some() && !operation.is_write();
+                was_sent.then_some(Tag(tag))
             }
         }
     }
@@ -216,7 +218,7 @@ impl Client {
     }
 
     fn done(&mut self, turn: &mut Turn, source: Source, tag: Tag, outcome: Outcome) {
-        self.arrived(turn, source, tag);
+        self.record_result(turn, source, tag);
         self.note_activity(tag);
         self.retry_budget.earn();
         self.complete(turn, tag, outcome);
@@ -224,7 +226,7 @@ impl Client {
 
     /// Records a result. If it answers the attempt that is open on this connection, it also gives the endpoint's
     /// latency.
-    fn arrived(&mut self, turn: &Turn, (endpoint, connection): Source, tag: Tag) {
+    fn record_result(&mut self, turn: &Turn, (endpoint, connection): Source, tag: Tag) {
         let took = match self.operations.get_mut(tag).phase() {
             Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection) => {
                 Some(turn.now.since(open.since))
@@ -243,13 +245,13 @@ impl Client {
     }
 
     fn registered(&mut self, turn: &mut Turn, source: Source, tag: Tag, id: SessionId, ttl: Span) {
-        if self.holder(RequestKey::Tag(tag.0)).is_none()
+        if self.pending_operation(RequestKey::Tag(tag.0)).is_none()
             || self.session_request_of(tag) != Some(SessionRequest::Register)
         {
             turn.ignore(IgnoredAnswer::Unasked);
             return;
         }
-        self.arrived(turn, source, tag);
+        self.record_result(turn, source, tag);
         self.lost_session_requests = 0;
         let sent = self.end_session_request().expect("an answered session request was sent");
         self.session = Some(Session::new(id, ttl, sent, turn.now));
@@ -257,12 +259,12 @@ impl Client {
     }
 
     fn session_request_done(&mut self, turn: &mut Turn, source: Source, tag: Tag) {
-        let asked = self.holder(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
-        if matches!(asked, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
+        let pending = self.pending_operation(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
+        if matches!(pending, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
             self.lost_session_requests = 0;
-            self.arrived(turn, source, tag);
+            self.record_result(turn, source, tag);
         }
-        match asked {
+        match pending {
             Some(SessionRequest::KeepAlive) => {
                 self.note_activity(tag);
                 self.end_session_request();
@@ -276,7 +278,7 @@ impl Client {
     }
 
     fn refused(&mut self, turn: &mut Turn, (endpoint, connection): Source, request: RequestKey, refusal: Refusal) {
-        let Some(tag) = self.holder(request) else {
+        let Some(tag) = self.pending_operation(request) else {
             turn.ignore(IgnoredAnswer::Unasked);
             return;
         };
@@ -312,7 +314,7 @@ impl Client {
     /// The request itself is invalid, so that no node would accept it, or this node does not serve that kind of read,
     /// or the store is full. The caller must know.
     fn reject(&mut self, turn: &mut Turn, tag: Tag, refusal: Refusal) {
-        let outcome = match self.operations.get_mut(tag).has_lost_a_try() {
+        let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
             true => Outcome::Unknown { why: WhyUnknown::Refused(refusal) },
             false => Outcome::NotDone { why: WhyNotDone::Refused(refusal) },
         };
@@ -322,7 +324,7 @@ impl Client {
     fn try_elsewhere(&mut self, turn: &mut Turn, endpoint: EndpointId, tag: Tag, refusal: Refusal) {
         let operation = self.operations.get_mut(tag);
         if !refusal.never_queued() {
-            operation.lose_try();
+            operation.lose_attempt();
         }
         let (doublings, leader) = match refusal {
             Refusal::NotLeader { leader } | Refusal::Deposed { leader } => {
@@ -333,7 +335,7 @@ impl Client {
             _ => (operation.failed_attempts(), None),
         };
         let hint = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
-        // A node that has measured its queue is at work, and another one would only refer the client back to it.
+        // A node that has measured its queue is making progress, and another node would only redirect back to it.
         let is_measured = hint.is_some_and(|hint| hint > Span::ZERO);
         let stay = hint.is_some() && !operation.attempts.is_multiple_of(OVERLOADED_ATTEMPTS) || is_measured;
         operation.refusal = Some(refusal);
@@ -351,19 +353,19 @@ impl Client {
         }
     }
 
-    /// Delays an operation by the hint of an overloaded node, by up to as much again, and by `backoff`. Ends it if less
-    /// than that would remain for the next attempt.
+    /// Delays an operation by an overloaded node's `hint`, a jitter of up to `hint`, and `backoff`. Ends the operation
+    /// if less than that delay would remain for the next attempt.
     fn push_back(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.hold_back();
-            if let Kind::Write { sequence, lost: false, .. } = &mut self.operations.get_mut(tag).kind {
+            if let OperationKind::Write { sequence, lost: false, .. } = &mut self.operations.get_mut(tag).kind {
                 sequence.take().into_iter().for_each(|sequence| session.finish(sequence));
             }
         }
         let wait = hint + Span(below(&mut self.rng, hint.0)) + backoff;
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
-            self.out_of_time(turn, tag);
+            self.deadline_exceeded(turn, tag);
         }
     }
 
@@ -387,19 +389,19 @@ impl Client {
     /// Handles a lost connection: every open attempt on it is lost.
     pub(super) fn lose_link(&mut self, turn: &mut Turn, endpoint: EndpointId) {
         self.links.lose(endpoint);
-        self.cluster.miss(self.links.address(endpoint));
+        self.cluster.record_silence(self.links.address(endpoint));
         self.watches.lose_link(endpoint);
         let open: Vec<Tag> = self.operations.open_on(endpoint).collect();
         for tag in open {
-            self.lose_try(turn, tag);
+            self.lose_attempt(turn, tag);
         }
         if self.links.current() == endpoint {
             let failures = self.links.fail();
             let wait = self.backoff(failures);
             self.links.connect_not_before(turn.now + wait);
             self.leave(turn, endpoint, None);
-            if let Some(home) = self.cluster.take_home() {
-                self.links.go_to(&home);
+            if let Some(chosen_address) = self.cluster.take_chosen_address() {
+                self.links.go_to(&chosen_address);
                 self.links.connect_not_before(turn.now);
             }
         }
@@ -408,14 +410,14 @@ impl Client {
     /// Ends an attempt whose outcome is unknown. A session request ends with it, and starts anew if it is still needed.
     /// So an answer always belongs to a known attempt, and shows the earliest time at which the cluster has seen the
     /// session.
-    fn lose_try(&mut self, turn: &mut Turn, tag: Tag) {
+    fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.lost_session_requests = self.lost_session_requests.saturating_add(1);
             self.end_session_request();
             return;
         }
         let operation = self.operations.get_mut(tag);
-        operation.lose_try();
+        operation.lose_attempt();
         let failed_attempts = operation.failed_attempts();
         let wait = self.backoff(failed_attempts);
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
@@ -430,7 +432,7 @@ impl Client {
             let operation = self.operations.get_mut(tag);
             if operation.may_have_executed() {
                 self.complete(turn, tag, Outcome::Unknown { why: WhyUnknown::Expired });
-            } else if let Kind::Write { sequence, .. } = &mut operation.kind {
+            } else if let OperationKind::Write { sequence, .. } = &mut operation.kind {
                 *sequence = None;
                 self.operations.set_phase(tag, Phase::Queued);
             }
@@ -450,7 +452,7 @@ impl Client {
         while let Some(tag) = self.operations.due(turn.now) {
             let operation = self.operations.get_mut(tag);
             if operation.deadline() <= turn.now {
-                self.out_of_time(turn, tag);
+                self.deadline_exceeded(turn, tag);
                 continue;
             }
             match operation.phase() {
@@ -459,7 +461,7 @@ impl Client {
                     // The connection is not silent, so the inquiry waits behind other data, or was lost.
                     Inquiry::Sent => {
                         let until = turn.now + self.links.timeout(open.endpoint);
-                        self.inquire(turn, tag, Try { until, ..open });
+                        self.inquire(turn, tag, Attempt { until, ..open });
                     }
                     Inquiry::Denied => self.time_out(turn, tag, open.endpoint),
                 },
@@ -471,11 +473,12 @@ impl Client {
         }
     }
 
-    /// Repeats a write that was refused for overload, or lets it wait for the budget.
+    /// Retries a write that was refused for overload, or lets it wait for the budget.
     fn retry_in_budget(&mut self, turn: &mut Turn, tag: Tag) {
         let interval = self.options.backoff_max;
         if self.retry_budget.spend(turn.now, interval) {
-            let has_sequence = matches!(self.operations.get_mut(tag).kind, Kind::Write { sequence: Some(_), .. });
+            let has_sequence =
+                matches!(self.operations.get_mut(tag).kind, OperationKind::Write { sequence: Some(_), .. });
             self.operations.set_phase(tag, if has_sequence { Phase::Ready } else { Phase::Queued });
         } else {
             self.push_back(turn, tag, Span(interval.0.div_ceil(2)), Span::ZERO);
@@ -486,7 +489,7 @@ impl Client {
     fn time_out(&mut self, turn: &mut Turn, tag: Tag, endpoint: EndpointId) {
         turn.note(ClientNote::TimedOut { endpoint });
         self.links.grow_timeout(endpoint);
-        self.lose_try(turn, tag);
+        self.lose_attempt(turn, tag);
         self.leave(turn, endpoint, None);
     }
 
@@ -500,7 +503,8 @@ impl Client {
         }
     }
 
-    /// Closes connections that keep the client from the leader's address. A watch may hold one open for ever.
+    /// Closes connections that use the leader's address but lead to another member. A watch could keep one open
+    /// forever.
     pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.take_misleading() {
             turn.out.push(ClientOutput::Disconnect { endpoint });
@@ -508,14 +512,15 @@ impl Client {
         }
     }
 
-    fn out_of_time(&mut self, turn: &mut Turn, tag: Tag) {
+    fn deadline_exceeded(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             // Only closing has a deadline. The session expires by itself.
             self.end_session_request();
             self.session = None;
             return;
         }
-        // A write that never had a session was waiting for the registration, so it reports the last refusal of that.
+        // A write that never had a session was waiting for the registration, so it reports the registration's last
+        // refusal.
         let registration = self.session_request.and_then(|(tag, _)| self.operations.get_mut(tag).refusal.clone());
         let operation = self.operations.get_mut(tag);
         let outcome = if operation.may_have_executed() {

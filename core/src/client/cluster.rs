@@ -40,16 +40,16 @@ const OTHERS_MAX: usize = 64;
 pub struct ClusterChoice {
     /// The client's cluster. Once set, it never changes.
     chosen: Option<ClusterId>,
-    /// An endpoint at which the chosen cluster has answered, until the client connects to it.
-    home: Option<String>,
+    /// An endpoint at which the chosen cluster has answered, until the client has connected to it.
+    chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
-    given: Vec<Given>,
+    given: Vec<GivenEndpoint>,
     /// Endpoints at which another cluster answered last; at most [`OTHERS_MAX`].
     others: BTreeMap<String, ClusterId>,
 }
 
 #[derive(Clone, Debug)]
-struct Given {
+struct GivenEndpoint {
     address: String,
     response: Response,
 }
@@ -71,33 +71,33 @@ enum Response {
 }
 
 /// The evidence for one cluster.
-struct Claim {
+struct Evidence {
     cluster: ClusterFacts,
     /// Number of given endpoints at which it answers.
     answers: usize,
     /// The members that answer there.
-    heard: BTreeSet<NodeId>,
+    responders: BTreeSet<NodeId>,
     /// Number of given endpoints that it accounts for.
     accounted: usize,
 }
 
-impl Claim {
+impl Evidence {
     /// Whether at least two members answer, and enough to commit a write.
     fn has_quorum(&self) -> bool {
-        self.heard.len() >= usize::from(self.cluster.quorum).max(2)
+        self.responders.len() >= usize::from(self.cluster.quorum).max(2)
     }
 }
 
 impl ClusterChoice {
     /// The initial state for these addresses.
     pub fn new(addresses: &[String]) -> Self {
-        let mut given: Vec<Given> = Vec::new();
+        let mut given: Vec<GivenEndpoint> = Vec::new();
         for address in addresses {
             if given.iter().all(|known| known.address != *address) {
-                given.push(Given { address: address.clone(), response: Response::Unasked });
+                given.push(GivenEndpoint { address: address.clone(), response: Response::Unasked });
             }
         }
-        Self { chosen: None, home: None, given, others: BTreeMap::new() }
+        Self { chosen: None, chosen_address: None, given, others: BTreeMap::new() }
     }
 
     /// The client's cluster, once it is known.
@@ -111,10 +111,10 @@ impl ClusterChoice {
             return;
         }
         self.chosen = Some(cluster);
-        for Given { address, response } in self.given.drain(..) {
+        for GivenEndpoint { address, response } in self.given.drain(..) {
             let Response::Member { cluster: ClusterFacts { id, .. }, .. } = response else { continue };
             if id == cluster {
-                self.home.get_or_insert(address);
+                self.chosen_address.get_or_insert(address);
             } else if self.others.len() < OTHERS_MAX {
                 self.others.insert(address, id);
             }
@@ -122,7 +122,7 @@ impl ClusterChoice {
     }
 
     /// Records that a member has answered at this address. `cluster` is `None` if its cluster is not bootstrapped yet.
-    pub fn hear(
+    pub fn record_response(
         &mut self,
         address: &str,
         node: NodeId,
@@ -147,20 +147,20 @@ impl ClusterChoice {
     }
 
     /// Records that no member has answered at this address. An earlier answer still counts.
-    pub fn miss(&mut self, address: &str) {
+    pub fn record_silence(&mut self, address: &str) {
         if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unasked)) {
             self.note(address, Response::Silent);
         }
     }
 
-    /// Whether some endpoints were not asked yet.
+    /// Whether any given endpoint is still to be queried.
     pub(super) fn is_open(&self) -> bool {
         self.given.iter().any(|given| matches!(given.response, Response::Unasked))
     }
 
     /// A given endpoint at which the chosen cluster has answered. Returned once, when the cluster is chosen.
-    pub(super) fn take_home(&mut self) -> Option<String> {
-        self.home.take()
+    pub(super) fn take_chosen_address(&mut self) -> Option<String> {
+        self.chosen_address.take()
     }
 
     fn note(&mut self, address: &str, response: Response) {
@@ -176,43 +176,43 @@ impl ClusterChoice {
     fn decide(&self) -> Option<ClusterId> {
         let all = self.given.len();
         let claims = self.claims();
-        let settles = |claim: &&Claim| claim.accounted == all || claim.answers * 2 > all && claim.has_quorum();
+        let settles = |claim: &&Evidence| claim.accounted == all || claim.answers * 2 > all && claim.has_quorum();
         if let Some(claim) = claims.iter().find(settles) {
             return Some(claim.cluster.id);
         }
         if self.is_open() {
             return None;
         }
-        let may_own = |claim: &&Claim| {
+        let may_own = |claim: &&Evidence| {
             let spare = claim.cluster.members.saturating_sub(claim.cluster.quorum);
             claim.has_quorum() || all - claim.accounted <= usize::from(spare)
         };
-        let fit: Vec<&Claim> = claims.iter().filter(may_own).collect();
+        let fit: Vec<&Evidence> = claims.iter().filter(may_own).collect();
         let most = fit.iter().map(|claim| claim.accounted).max()?;
         let mut best = fit.into_iter().filter(|claim| claim.accounted == most);
         best.next().filter(|_| best.next().is_none()).map(|claim| claim.cluster.id)
     }
 
     /// The evidence for each cluster that has answered, in the order of the endpoints.
-    fn claims(&self) -> Vec<Claim> {
-        let mut claims: Vec<Claim> = Vec::new();
+    fn claims(&self) -> Vec<Evidence> {
+        let mut claims: Vec<Evidence> = Vec::new();
         for given in &self.given {
             let Response::Member { cluster, .. } = &given.response else { continue };
             if claims.iter().any(|claim| claim.cluster.id == cluster.id) {
                 continue;
             }
-            let (mut positions, mut answers, mut heard) = (BTreeSet::new(), 0, BTreeSet::new());
-            for (position, Given { response, .. }) in self.given.iter().enumerate() {
+            let (mut positions, mut answers, mut responders) = (BTreeSet::new(), 0, BTreeSet::new());
+            for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
                 if let Response::Member { node, cluster: same, lists } = response
                     && same.id == cluster.id
                 {
                     answers += 1;
-                    heard.insert(*node);
+                    responders.insert(*node);
                     positions.insert(position);
                     positions.extend(lists);
                 }
             }
-            claims.push(Claim { cluster: *cluster, answers, heard, accounted: positions.len() });
+            claims.push(Evidence { cluster: *cluster, answers, responders, accounted: positions.len() });
         }
         claims
     }
@@ -230,7 +230,7 @@ impl ClusterChoice {
                 )
             });
         }
-        let responses: Vec<String> = self.given.iter().map(Given::describe).collect();
+        let responses: Vec<String> = self.given.iter().map(GivenEndpoint::describe).collect();
         let responses = responses.join("; ");
         if self.given.iter().any(|given| matches!(given.response, Response::Member { .. })) {
             return Some(format!(
@@ -243,7 +243,7 @@ impl ClusterChoice {
     }
 }
 
-impl Given {
+impl GivenEndpoint {
     fn describe(&self) -> String {
         let address = &self.address;
         match &self.response {

@@ -38,19 +38,19 @@ impl fmt::Display for OperationId {
 
 /// How an operation is executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum ExecutionMode {
     /// Through the log.
     Write,
     /// As a read, with these guarantees.
     Read(ReadMode),
 }
 
-impl From<Access> for Ask {
+impl From<Access> for ExecutionMode {
     /// Reads are leader reads by default.
-    fn from(access: Access) -> Ask {
+    fn from(access: Access) -> ExecutionMode {
         match access {
-            Access::Write => Ask::Write,
-            Access::Read => Ask::Read(ReadMode::Leader),
+            Access::Write => ExecutionMode::Write,
+            Access::Read => ExecutionMode::Read(ReadMode::Leader),
         }
     }
 }
@@ -62,14 +62,15 @@ pub enum ClientInput {
     Submit {
         /// Identifies the operation in the answer.
         operation: OperationId,
-        ask: Ask,
-        /// For a client inside a member's process, which works for others: who has asked for the operation. A remote
+        execution_mode: ExecutionMode,
+        /// The original caller, if the client is a proxy inside a member's process. A remote
         /// client leaves it anonymous, because its member sets the caller.
         caller: Caller,
         /// The request, as the service encodes it.
         payload: Bytes,
         deadline: Time,
-        /// Whether it is a write that keeps something alive, such as the refresh of a lease. It overtakes other writes.
+        /// Whether it is a write that keeps something alive, such as the refresh of a lease. It has priority over other
+        /// writes.
         is_urgent: bool,
     },
     /// A requested connection is up.
@@ -98,7 +99,7 @@ pub enum ClientInput {
     /// Accept no new operations, complete the current ones, end the session, and disconnect. Ends with
     /// [`ClientOutput::Closed`].
     Close {
-        /// When to give up what is not complete.
+        /// When to abandon incomplete operations.
         deadline: Time,
     },
 }
@@ -284,10 +285,10 @@ pub struct ClientOptions {
     /// How long an attempt, or connecting, may take before the client tries another endpoint, unless the node reports
     /// progress. For an endpoint that does not answer in time it grows up to eight times this value.
     pub try_timeout: Span,
-    /// The wait before the second attempt. It doubles with each further one, more slowly while a leader is being
+    /// The backoff before the second attempt. It doubles with each further one, more slowly while a leader is being
     /// elected.
     pub backoff_min: Span,
-    /// The longest wait between two attempts.
+    /// The longest backoff between two attempts.
     pub backoff_max: Span,
     /// Maximum number of writes in flight, apart from refreshes of leases. At most 64, because the cluster keeps that
     /// many replies for each session.
@@ -296,8 +297,8 @@ pub struct ClientOptions {
     pub operations_max: usize,
     /// Largest request in bytes. Larger ones are refused before anything is sent.
     pub payload_max: usize,
-    /// Maximum bytes of events that a watch may have on the way and in the hands of the application. The events of one
-    /// revision may exceed it.
+    /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of
+    /// one revision may exceed it.
     pub watch_credit: u32,
     /// An idle session is kept alive when this percentage of its lifetime has passed without an answer.
     pub keep_alive_percent: u8,

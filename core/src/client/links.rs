@@ -16,7 +16,7 @@ const LEARNED_MAX: usize = MEMBERS_MAX;
 
 /// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
 const HOPS_MAX: u32 = 2;
-/// The ring visits the endpoints of members that seem to be removed in one of this many laps.
+/// The ring visits the endpoint of a member that seems removed once in this many laps.
 const UNLISTED_EVERY: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
@@ -43,19 +43,19 @@ pub(super) struct Links {
     ring: EndpointId,
     /// Number of redirects since the last move in the ring, or the last success.
     hops: u32,
-    /// How often the ring has begun anew.
+    /// Number of completed laps of the ring.
     laps: u32,
     /// Number of connections that broke or could not be made since a node last answered.
     failures: u32,
     /// No connection is made before this time.
     connect_at: Time,
-    /// The initial and the least time to wait for an answer.
+    /// The initial and minimum timeout of an attempt.
     try_timeout: Span,
 }
 
 #[derive(Clone, Debug)]
 struct Link {
-    state: State,
+    state: LinkState,
     address: String,
     /// For a learned endpoint, the member that it is reported to be.
     learned: Option<NodeId>,
@@ -69,12 +69,12 @@ struct Link {
     /// The connection leads to another member, although this is the only known address of the leader.
     misleads: bool,
     /// The last connection could not be made, or did not lead to a member of the client's cluster.
-    unmade: bool,
+    connect_failed: bool,
     /// When the members' addresses were requested, until they arrive.
-    members_asked: Option<Time>,
+    members_requested_at: Option<Time>,
     /// When the first request was sent since the last answer. It does not matter whether any operation still waits: if
     /// all end at deadlines too short for an answer, the silence still shows that the endpoint is dead.
-    asked: Option<Time>,
+    requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take here. A distant node may need longer than `try_timeout`. With a
     /// fixed timeout its answers would be lost with the connection every time.
     timeout: Span,
@@ -82,7 +82,7 @@ struct Link {
 
 /// The state of a connection: Down -> Connecting -> Greeted -> Up -> Down. Each state can also go back to Down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum State {
+pub(super) enum LinkState {
     Down,
     Connecting {
         until: Time,
@@ -110,7 +110,7 @@ pub(super) enum Learned {
 
 impl Link {
     fn new(address: String, learned: Option<NodeId>, timeout: Span) -> Self {
-        let (state, node) = (State::Down, learned);
+        let (state, node) = (LinkState::Down, learned);
         Self {
             state,
             address,
@@ -119,17 +119,18 @@ impl Link {
             node,
             reported: learned,
             misleads: false,
-            unmade: false,
-            members_asked: None,
-            asked: None,
+            connect_failed: false,
+            members_requested_at: None,
+            requested_at: None,
             timeout,
         }
     }
 
     /// When the connection counts as dead, unless an answer arrives.
     fn silent_at(&self) -> Option<Time> {
-        let asked = self.asked.filter(|_| matches!(self.state, State::Greeted { .. } | State::Up { .. }));
-        asked.map(|asked| asked + self.timeout)
+        let requested_at =
+            self.requested_at.filter(|_| matches!(self.state, LinkState::Greeted { .. } | LinkState::Up { .. }));
+        requested_at.map(|requested_at| requested_at + self.timeout)
     }
 }
 
@@ -152,33 +153,33 @@ impl Links {
         self.current
     }
 
-    pub fn state(&self, endpoint: EndpointId) -> State {
+    pub fn state(&self, endpoint: EndpointId) -> LinkState {
         self.links[endpoint.0].state
     }
 
-    pub fn set_state(&mut self, endpoint: EndpointId, state: State) {
+    pub fn set_state(&mut self, endpoint: EndpointId, state: LinkState) {
         self.links[endpoint.0].state = state;
     }
 
     /// The current connection, if it is up.
     pub fn current_connection(&self) -> Option<Tag> {
         match self.state(self.current) {
-            State::Up { connection } => Some(connection),
-            State::Down | State::Connecting { .. } | State::Greeted { .. } => None,
+            LinkState::Up { connection } => Some(connection),
+            LinkState::Down | LinkState::Connecting { .. } | LinkState::Greeted { .. } => None,
         }
     }
 
     /// Whether to connect to the current endpoint now.
     pub fn may_connect(&self, now: Time) -> bool {
-        self.state(self.current) == State::Down && now >= self.connect_at
+        self.state(self.current) == LinkState::Down && now >= self.connect_at
     }
 
     /// The next time at which to connect, to give up connecting, or to close a silent connection.
     pub fn deadline(&self, wanted: bool) -> Option<Time> {
         let current = match self.state(self.current) {
-            State::Down => wanted.then_some(self.connect_at),
-            State::Connecting { until } => Some(until),
-            State::Greeted { .. } | State::Up { .. } => None,
+            LinkState::Down => wanted.then_some(self.connect_at),
+            LinkState::Connecting { until } => Some(until),
+            LinkState::Greeted { .. } | LinkState::Up { .. } => None,
         };
         [current, self.links.iter().filter_map(Link::silent_at).min()].into_iter().flatten().min()
     }
@@ -188,20 +189,20 @@ impl Links {
         self.links.iter().position(|link| link.silent_at().is_some_and(|at| at <= now)).map(EndpointId)
     }
 
-    /// A connection that must be made anew, because its address may have passed to the leader meanwhile.
+    /// A connection that must be reopened, because the leader may have taken over its address.
     pub fn take_misleading(&mut self) -> Option<EndpointId> {
-        let misleads = |link: &mut Link| core::mem::take(&mut link.misleads) && link.state != State::Down;
+        let misleads = |link: &mut Link| core::mem::take(&mut link.misleads) && link.state != LinkState::Down;
         self.links.iter_mut().position(misleads).map(EndpointId)
     }
 
     /// Records that a request was sent.
-    pub fn ask(&mut self, endpoint: EndpointId, now: Time) {
-        self.links[endpoint.0].asked.get_or_insert(now);
+    pub fn record_request(&mut self, endpoint: EndpointId, now: Time) {
+        self.links[endpoint.0].requested_at.get_or_insert(now);
     }
 
     /// Records that a member of the client's cluster has answered: the endpoint is alive.
-    pub fn hear(&mut self, endpoint: EndpointId, now: Time) {
-        self.links[endpoint.0].asked = None;
+    pub fn record_response(&mut self, endpoint: EndpointId, now: Time) {
+        self.links[endpoint.0].requested_at = None;
         self.failures = 0;
         self.connect_at = now;
     }
@@ -209,20 +210,21 @@ impl Links {
     /// Records a new connection, on which the member is asked for its id, its cluster and the members' addresses.
     pub fn greet(&mut self, endpoint: EndpointId, connection: Tag, now: Time) {
         let link = &mut self.links[endpoint.0];
-        (link.state, link.asked, link.members_asked) = (State::Greeted { connection }, Some(now), Some(now));
+        (link.state, link.requested_at, link.members_requested_at) =
+            (LinkState::Greeted { connection }, Some(now), Some(now));
     }
 
     /// Records that the connection leads to this member of the client's cluster, so that requests may be sent.
     pub fn confirm(&mut self, endpoint: EndpointId, connection: Tag, node: NodeId) {
         let link = &mut self.links[endpoint.0];
-        (link.state, link.node, link.unmade) = (State::Up { connection }, Some(node), false);
+        (link.state, link.node, link.connect_failed) = (LinkState::Up { connection }, Some(node), false);
     }
 
     /// Records that a connection broke, could not be made, or did not lead to a member of the client's cluster.
     pub fn lose(&mut self, endpoint: EndpointId) {
         let link = &mut self.links[endpoint.0];
-        link.unmade = !matches!(link.state, State::Up { .. });
-        link.state = State::Down;
+        link.connect_failed = !matches!(link.state, LinkState::Up { .. });
+        link.state = LinkState::Down;
     }
 
     pub fn address(&self, endpoint: EndpointId) -> &str {
@@ -238,7 +240,7 @@ impl Links {
 
     /// Whether the members' addresses were requested there and have not arrived yet.
     pub fn take_members_request(&mut self, endpoint: EndpointId) -> bool {
-        self.links[endpoint.0].members_asked.take().is_some()
+        self.links[endpoint.0].members_requested_at.take().is_some()
     }
 
     /// Records another request for the members' addresses, if it is due: `endpoint` does not lead, and names a leader
@@ -250,13 +252,13 @@ impl Links {
             return None;
         }
         let link = &mut self.links[endpoint.0];
-        let State::Up { connection } = link.state else { return None };
-        let asks = match link.members_asked {
-            Some(asked) => now.since(asked) >= link.timeout,
+        let LinkState::Up { connection } = link.state else { return None };
+        let is_due = match link.members_requested_at {
+            Some(requested_at) => now.since(requested_at) >= link.timeout,
             None => leader.is_some(),
         };
-        link.members_asked = if asks { Some(now) } else { link.members_asked };
-        asks.then_some(connection)
+        link.members_requested_at = if is_due { Some(now) } else { link.members_requested_at };
+        is_due.then_some(connection)
     }
 
     /// Records which members a node has reported.
@@ -279,11 +281,16 @@ impl Links {
         }
         let link = Link::new(address.into(), Some(node), self.try_timeout);
         let is_full = self.links.len() - self.given >= LEARNED_MAX;
-        let vacant = || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == State::Down);
+        let vacant = || self.links.iter().position(|link| is_full && link.is_unlisted && link.state == LinkState::Down);
         if let Some(position) = self.links.iter().position(|link| link.learned == Some(node)).or_else(vacant) {
             let old = &mut self.links[position];
             // An existing connection is kept until it breaks.
-            *old = Link { state: old.state, asked: old.asked, members_asked: old.members_asked, ..link };
+            *old = Link {
+                state: old.state,
+                requested_at: old.requested_at,
+                members_requested_at: old.members_requested_at,
+                ..link
+            };
             return Learned::New(EndpointId(position));
         }
         if is_full {
@@ -309,9 +316,9 @@ impl Links {
 
     /// No answer came in time: the next attempt may take twice as long.
     pub fn grow_timeout(&mut self, endpoint: EndpointId) {
-        let most = self.try_timeout.times(TIMEOUT_GROWTH_MAX);
+        let timeout_max = self.try_timeout.times(TIMEOUT_GROWTH_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
-        *timeout = timeout.times(2).min(most);
+        *timeout = timeout.times(2).min(timeout_max);
     }
 
     /// Records a success. Redirects to this endpoint were right, and `took` is the time until the answer.
@@ -331,15 +338,15 @@ impl Links {
         {
             // Another member has answered at its address, but the address may have come back to it.
             match link.state {
-                State::Down => link.node = Some(leader),
-                State::Up { .. } => link.misleads = true,
-                State::Connecting { .. } | State::Greeted { .. } => {}
+                LinkState::Down => link.node = Some(leader),
+                LinkState::Up { .. } => link.misleads = true,
+                LinkState::Connecting { .. } | LinkState::Greeted { .. } => {}
             }
         }
         for link in self.links.iter_mut().filter(|link| link.node == Some(leader)) {
             link.is_unlisted = false;
         }
-        let leads = |link: &Link| link.node == Some(leader) && !link.unmade;
+        let leads = |link: &Link| link.node == Some(leader) && !link.connect_failed;
         let found = self.links.iter().position(leads).map(EndpointId);
         match found.filter(|found| *found != self.current && self.hops < HOPS_MAX) {
             Some(endpoint) => {
@@ -355,7 +362,7 @@ impl Links {
     pub fn advance(&mut self) {
         let count = self.links.len();
         let mut ring = (1..=count).map(|step| (self.ring.0 + step) % count);
-        let next = ring.find(|position| *position != self.current.0 && !self.is_spare(*position));
+        let next = ring.find(|position| *position != self.current.0 && !self.is_redundant(*position));
         // With a single endpoint, it is visited again and again.
         let next = next.map_or(self.current, EndpointId);
         self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring.0));
@@ -365,18 +372,18 @@ impl Links {
     }
 
     /// Whether a learned endpoint is not needed, because its member is gone, or a given one leads to the same member.
-    fn is_spare(&self, position: usize) -> bool {
+    fn is_redundant(&self, position: usize) -> bool {
         let link = &self.links[position];
         let given = &self.links[..self.given];
-        let is_doubled = || given.iter().any(|given| given.node == link.node && !given.unmade);
-        let is_gone = link.is_unlisted && link.unmade && !self.laps.is_multiple_of(UNLISTED_EVERY);
-        position >= self.given && (is_gone || is_doubled())
+        let is_duplicate = || given.iter().any(|given| given.node == link.node && !given.connect_failed);
+        let is_gone = link.is_unlisted && link.connect_failed && !self.laps.is_multiple_of(UNLISTED_EVERY);
+        position >= self.given && (is_gone || is_duplicate())
     }
 
-    /// The first endpoint that is not down and satisfies `is_so`.
-    pub fn find_alive(&self, is_so: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
+    /// The first endpoint that is not down and satisfies `matches`.
+    pub fn find_alive(&self, matches: impl Fn(EndpointId) -> bool) -> Option<EndpointId> {
         let mut links = self.links.iter().enumerate();
-        let found = links.find(|(position, link)| link.state != State::Down && is_so(EndpointId(*position)));
+        let found = links.find(|(position, link)| link.state != LinkState::Down && matches(EndpointId(*position)));
         found.map(|(position, _)| EndpointId(position))
     }
 }
@@ -409,7 +416,7 @@ mod tests {
         // e2 to e4 are reported to be n0 to n2, and n1 answers at e1.
         assert_eq!(walk(&mut links, 5), [1, 2, 4, 0, 1]);
         // If a given endpoint cannot be connected to, the learned one is tried.
-        links.set_state(EndpointId(1), State::Connecting { until: Time::ZERO });
+        links.set_state(EndpointId(1), LinkState::Connecting { until: Time::ZERO });
         links.lose(EndpointId(1));
         assert_eq!(walk(&mut links, 5), [2, 3, 4, 0, 1]);
     }
@@ -450,16 +457,16 @@ mod tests {
     }
 
     #[test]
-    fn members_that_send_a_client_to_each_other_do_not_keep_it_from_the_rest() {
+    fn redirect_loop_does_not_starve_other_endpoints() {
         let mut links = links(4);
         (0..4).for_each(|position| links.confirm(EndpointId(position), Tag(1), NodeId(position as u8)));
-        let mut asked = vec![];
+        let mut requested_at = vec![];
         for _ in 0..3 {
             // n0 knows no leader, and each next node names n0.
             links.advance();
-            asked.push(links.current().0);
+            requested_at.push(links.current().0);
             links.redirect(NodeId(0));
         }
-        assert_eq!(asked, [1, 2, 3]);
+        assert_eq!(requested_at, [1, 2, 3]);
     }
 }

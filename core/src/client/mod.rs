@@ -27,18 +27,18 @@
 //! were sent after the read was submitted. An answer that matches no request is ignored and reported as a trace event.
 //!
 //! After `suggest_election_after` failed attempts of one operation, the next node is sent a suggestion to start an
-//! election, ahead of the request: it may miss its leader too and not have acted yet. The suggestion is not an attempt,
-//! and nothing waits for its answer. However many operations fail, there is one suggestion at a time, and no two within
-//! `backoff_max`.
+//! election, ahead of the request: it may have lost its leader too and not have acted yet. The suggestion is not an
+//! attempt, and nothing waits for its answer. However many operations fail, there is one suggestion at a time, and no
+//! two within `backoff_max`.
 //!
 //! # Overload
-//! A timer never repeats a request by itself. After half of its time, the client asks whether the node still works on
+//! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node still works on
 //! it (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write carries its
-//! remaining time, and an overloaded node refuses it with a hint when to come back. The client waits for that long and
-//! a random part more, and retries within a [budget](retry_budget). If too little time would be left by then, the
-//! operation ends at once, so that its deadline does not meet an open attempt. A refused write without a lost
-//! attempt gives its sequence number back like one that is not done, so that it does not hold up the mark while it
-//! waits. Refreshes of leases go before other writes, and have [some sequence numbers](sending) to themselves.
+//! remaining time, and an overloaded node refuses it with a retry delay. The client waits for that delay plus jitter,
+//! and retries within a [budget](retry_budget). If too little time would be left by then, the operation ends at once,
+//! so that no attempt is open at its deadline. A refused write without a lost attempt gives its sequence number back
+//! like one that is not done, so that it does not hold up the mark while it waits. Lease refreshes have priority over
+//! other writes, and have [reserved sequence numbers](sending).
 //!
 //! A quorum read is attempted as such only once. It needs a phase 1 quorum, which may stay out of reach while the
 //! leader still has its phase 2 quorum. So every further attempt is a leader read, which gives the same guarantee.
@@ -82,8 +82,8 @@ mod tests;
 
 pub use cluster::ClusterChoice;
 pub use interface::{
-    Ask, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, IgnoredAnswer, OperationId, Outcome,
-    WatchEnd, WatchId, WhyNotDone, WhyUnknown,
+    ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, IgnoredAnswer, OperationId,
+    Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
 };
 
 use crate::{
@@ -96,7 +96,7 @@ use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 use interface::IN_FLIGHT_LIMIT;
 use links::Links;
-use operations::{Kind, Operations, Phase, SessionRequest, Tag};
+use operations::{OperationKind, Operations, Phase, SessionRequest, Tag};
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
@@ -123,9 +123,9 @@ pub struct Client {
     /// attempts does not show that.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
-    /// Whether it has refreshed a lease. From then on it keeps some sequence numbers free for refreshes.
+    /// Whether the client has refreshed a lease. From then on it reserves some sequence numbers for refreshes.
     keeps_leases: bool,
-    stage: Stage,
+    stage: CloseStage,
     /// When an election was last suggested to a node, and on which connection.
     suggested: Option<(Time, Tag)>,
     last_tag: Tag,
@@ -134,7 +134,7 @@ pub struct Client {
 
 /// Progress of closing the client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum CloseStage {
     Open,
     /// No new operations are accepted, and the remaining ones end by this time.
     Closing(Time),
@@ -182,7 +182,7 @@ impl Client {
             lost_session_requests: 0,
             retry_budget: RetryBudget::default(),
             keeps_leases: false,
-            stage: Stage::Open,
+            stage: CloseStage::Open,
             suggested: None,
             last_tag: Tag(0),
             rng,
@@ -195,8 +195,15 @@ impl Client {
     pub fn step(&mut self, now: Time, input: ClientInput, out: &mut Vec<ClientOutput>) {
         let turn = &mut Turn { now, out };
         match input {
-            ClientInput::Submit { operation, ask, caller, payload, deadline, is_urgent } => {
-                self.submit(turn, operation, ask, (caller, payload), deadline, is_urgent && ask == Ask::Write);
+            ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent } => {
+                self.submit(
+                    turn,
+                    operation,
+                    execution_mode,
+                    (caller, payload),
+                    deadline,
+                    is_urgent && execution_mode == ExecutionMode::Write,
+                );
             }
             ClientInput::Connected { endpoint } => self.connected(turn, endpoint),
             ClientInput::Disconnected { endpoint } => self.disconnected(turn, endpoint),
@@ -215,8 +222,8 @@ impl Client {
         self.update_session(turn);
         self.update_close(turn);
         self.update_links(turn);
-        self.tend_watches(turn);
-        self.send_what_can_go(turn);
+        self.update_watches(turn);
+        self.send_ready(turn);
         self.drop_unused_links(turn);
     }
 
@@ -232,7 +239,7 @@ impl Client {
 
     /// The latest time at which to feed [`ClientInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
-        let session = self.session.as_ref().filter(|_| self.stage == Stage::Open);
+        let session = self.session.as_ref().filter(|_| self.stage == CloseStage::Open);
         let session = session.and_then(|session| match self.session_request {
             None => self.keep_alive_at(session),
             Some(_) => (session.is_idle() && self.operations.first_queued().is_none()).then(|| session.may_expire_at()),
@@ -251,7 +258,7 @@ impl Client {
         &mut self,
         turn: &mut Turn,
         operation: OperationId,
-        ask: Ask,
+        execution_mode: ExecutionMode,
         (caller, payload): (Caller, Bytes),
         deadline: Time,
         is_urgent: bool,
@@ -261,20 +268,25 @@ impl Client {
             turn.complete(operation, Outcome::NotDone { why });
             return;
         }
-        let tag = self.draw_tag();
-        match ask {
-            Ask::Read(mode) => {
-                self.operations.insert(tag, Kind::Read { operation, caller, payload, mode }, Phase::Ready, deadline);
+        let tag = self.next_tag();
+        match execution_mode {
+            ExecutionMode::Read(mode) => {
+                self.operations.insert(
+                    tag,
+                    OperationKind::Read { operation, caller, payload, mode },
+                    Phase::Ready,
+                    deadline,
+                );
             }
-            Ask::Write => {
-                let kind = Kind::Write { operation, caller, payload, sequence: None, lost: false, is_urgent };
+            ExecutionMode::Write => {
+                let kind = OperationKind::Write { operation, caller, payload, sequence: None, lost: false, is_urgent };
                 self.operations.insert(tag, kind, Phase::Queued, deadline);
             }
         }
     }
 
     fn may_submit(&self, bytes: usize, is_urgent: bool) -> Result<(), WhyNotDone> {
-        if self.stage != Stage::Open {
+        if self.stage != CloseStage::Open {
             return Err(WhyNotDone::Closed);
         }
         if self.outstanding() >= self.options.operations_max.saturating_add(usize::from(is_urgent) * IN_FLIGHT_LIMIT) {
@@ -288,9 +300,9 @@ impl Client {
     }
 
     fn close(&mut self, turn: &mut Turn, deadline: Time) {
-        if self.stage == Stage::Open {
+        if self.stage == CloseStage::Open {
             self.end_watches(turn);
-            self.stage = Stage::Closing(deadline);
+            self.stage = CloseStage::Closing(deadline);
             self.operations.clip_deadlines(deadline);
         }
     }
@@ -299,9 +311,9 @@ impl Client {
     /// safe.
     fn complete(&mut self, turn: &mut Turn, tag: Tag, outcome: Outcome) {
         let (operation, sequence) = match self.operations.get_mut(tag).kind {
-            Kind::Read { operation, .. } => (operation, None),
-            Kind::Write { operation, sequence, .. } => (operation, sequence),
-            Kind::SessionRequest(_) => unreachable!("session requests end without an outcome"),
+            OperationKind::Read { operation, .. } => (operation, None),
+            OperationKind::Write { operation, sequence, .. } => (operation, sequence),
+            OperationKind::SessionRequest(_) => unreachable!("session requests end without an outcome"),
         };
         self.operations.remove(tag);
         if let (Some(session), Some(sequence)) = (&mut self.session, sequence) {
@@ -312,13 +324,13 @@ impl Client {
 
     /// A new tag. Requests and connections share one counter, so that an answer to one is never taken for an answer to
     /// another.
-    fn draw_tag(&mut self) -> Tag {
+    fn next_tag(&mut self) -> Tag {
         self.last_tag.0 += 1;
         self.last_tag
     }
 
-    /// The wait before the next attempt. It doubles with each one up to the maximum. The second half of it is random,
-    /// so that clients that failed together do not return together.
+    /// Exponential backoff with jitter: it doubles with each attempt up to the maximum. Its second half is random, so
+    /// that clients that failed together do not retry together.
     fn backoff(&mut self, attempt: u32) -> Span {
         let doubled = self.options.backoff_min.times(1 << attempt.saturating_sub(1).min(32));
         let whole = doubled.min(self.options.backoff_max).0;

@@ -17,7 +17,7 @@ pub(super) struct Tag(pub u64);
 /// An operation or session request, and its progress.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
-    pub kind: Kind,
+    pub kind: OperationKind,
     /// When the first attempt was sent. An answer proves that the cluster received it after this time, but not when.
     pub first_sent: Option<Time>,
     /// Number of attempts sent.
@@ -33,7 +33,7 @@ pub(super) struct Operation {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Kind {
+pub(super) enum OperationKind {
     Read {
         operation: OperationId,
         caller: Caller,
@@ -45,11 +45,11 @@ pub(super) enum Kind {
         operation: OperationId,
         caller: Caller,
         payload: Bytes,
-        /// Proposed with the first attempt. It belongs to the current session.
+        /// Assigned with the first attempt. It belongs to the current session.
         sequence: Option<Sequence>,
         /// Whether the outcome of an attempt is unknown. From then on the write ends as done or unknown.
         lost: bool,
-        /// Whether it only refreshes leases. It then goes before other writes of this client.
+        /// Whether it only refreshes leases. It then has priority over other writes of this client.
         is_urgent: bool,
     },
     SessionRequest(SessionRequest),
@@ -73,12 +73,12 @@ pub(super) enum Phase {
     /// It is sent again, but not before this time.
     Waiting(Time),
     /// Sent and not answered yet.
-    Open(Try),
+    Open(Attempt),
 }
 
 /// An attempt: one request on one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Try {
+pub(super) struct Attempt {
     pub endpoint: EndpointId,
     /// Identifies the connection.
     pub connection: Tag,
@@ -88,7 +88,7 @@ pub(super) struct Try {
     pub inquiry: Inquiry,
 }
 
-/// The question whether a node still works on an attempt.
+/// The state of the query whether a node is still processing an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Inquiry {
     /// It is sent at this time.
@@ -99,7 +99,7 @@ pub(super) enum Inquiry {
     Denied,
 }
 
-impl Try {
+impl Attempt {
     /// The same attempt, for another `timeout`. The inquiry is sent after half of it.
     pub fn extended(self, now: Time, timeout: Span) -> Self {
         Self { until: now + timeout, inquiry: Inquiry::Due(now + Span(timeout.0 / 2)), ..self }
@@ -116,19 +116,19 @@ impl Operation {
     }
 
     pub fn is_read(&self) -> bool {
-        matches!(self.kind, Kind::Read { .. })
+        matches!(self.kind, OperationKind::Read { .. })
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(self.kind, Kind::Write { .. })
+        matches!(self.kind, OperationKind::Write { .. })
     }
 
     pub fn is_urgent(&self) -> bool {
-        matches!(self.kind, Kind::Write { is_urgent: true, .. })
+        matches!(self.kind, OperationKind::Write { is_urgent: true, .. })
     }
 
-    pub fn has_lost_a_try(&self) -> bool {
-        matches!(self.kind, Kind::Write { lost: true, .. })
+    pub fn has_lost_attempt(&self) -> bool {
+        matches!(self.kind, OperationKind::Write { lost: true, .. })
     }
 
     /// Whether the last refusal was for overload.
@@ -147,27 +147,27 @@ impl Operation {
 
     /// Whether an attempt of this write may have been proposed, or still may be.
     pub fn may_have_executed(&self) -> bool {
-        self.has_lost_a_try() || self.is_write() && self.is_open()
+        self.has_lost_attempt() || self.is_write() && self.is_open()
     }
 
-    /// The values that decide in which lists it is: its phase, its deadline or the end of the phase, whichever is
+    /// The keys of the operation in the lists: its phase, its deadline or the end of the phase, whichever is
     /// earlier, and whether it is an ordinary operation.
     fn listing(&self) -> (Phase, Time, bool) {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
             Phase::Waiting(until) => until,
-            Phase::Open(Try { inquiry: Inquiry::Due(at), .. }) => at,
+            Phase::Open(Attempt { inquiry: Inquiry::Due(at), .. }) => at,
             Phase::Open(open) => open.until,
         };
         (self.phase, self.deadline.min(end), !self.is_urgent())
     }
 
     /// Records that an attempt is sent.
-    pub fn begin_try(&mut self, open: Try) {
+    pub fn begin_attempt(&mut self, open: Attempt) {
         self.phase = Phase::Open(open);
         self.first_sent.get_or_insert(open.since);
         self.attempts = self.attempts.saturating_add(1);
-        if let Kind::Read { mode: mode @ ReadMode::Participant, .. } = &mut self.kind {
+        if let OperationKind::Read { mode: mode @ ReadMode::Participant, .. } = &mut self.kind {
             *mode = ReadMode::Leader;
         }
     }
@@ -178,15 +178,15 @@ impl Operation {
     }
 
     /// Records that the outcome of an attempt is unknown.
-    pub fn lose_try(&mut self) {
-        if let Kind::Write { lost, .. } = &mut self.kind {
+    pub fn lose_attempt(&mut self) {
+        if let OperationKind::Write { lost, .. } = &mut self.kind {
             *lost = true;
         }
     }
 }
 
 /// Free slots that the table may have, in addition to one for each outstanding operation.
-const GONE_MAX: usize = 64;
+const FREE_SLOTS_MAX: usize = 64;
 
 /// All outstanding operations by tag, which is the order of submission.
 ///
@@ -197,7 +197,7 @@ const GONE_MAX: usize = 64;
 pub(super) struct Operations {
     /// `None` for a completed operation. Closing each gap at once would move all later ones.
     table: VecDeque<(Tag, Option<Operation>)>,
-    in_hand: usize,
+    outstanding: usize,
     ready: Sorted<Tag>,
     /// Urgent writes come first.
     queue: Sorted<(bool, Tag)>,
@@ -205,14 +205,14 @@ pub(super) struct Operations {
 }
 
 impl Operations {
-    pub fn insert(&mut self, tag: Tag, kind: Kind, phase: Phase, deadline: Time) {
+    pub fn insert(&mut self, tag: Tag, kind: OperationKind, phase: Phase, deadline: Time) {
         assert!(self.table.back().is_none_or(|(last, _)| *last < tag), "tags are unique and ascending");
         let (attempts, leaderless, was_redirected) = (0, 0, false);
         let operation =
             Operation { kind, first_sent: None, attempts, leaderless, was_redirected, refusal: None, deadline, phase };
-        self.enlist(tag, operation.listing());
+        self.add_to_lists(tag, operation.listing());
         self.table.push_back((tag, Some(operation)));
-        self.in_hand += 1;
+        self.outstanding += 1;
     }
 
     pub fn remove(&mut self, tag: Tag) {
@@ -220,12 +220,12 @@ impl Operations {
         let (_, operation) = &mut self.table[position];
         let listing = operation.as_ref().expect("only an outstanding operation is removed").listing();
         *operation = None;
-        self.delist(tag, listing);
-        self.in_hand -= 1;
+        self.remove_from_lists(tag, listing);
+        self.outstanding -= 1;
         while let Some((_, None)) = self.table.front() {
             self.table.pop_front();
         }
-        if self.table.len() > 2 * self.in_hand + GONE_MAX {
+        if self.table.len() > 2 * self.outstanding + FREE_SLOTS_MAX {
             self.table.retain(|(_, operation)| operation.is_some());
         }
     }
@@ -240,8 +240,8 @@ impl Operations {
         let before = operation.listing();
         change(operation);
         let after = operation.listing();
-        self.delist(tag, before);
-        self.enlist(tag, after);
+        self.remove_from_lists(tag, before);
+        self.add_to_lists(tag, after);
     }
 
     /// Limits all deadlines to `limit`.
@@ -276,11 +276,11 @@ impl Operations {
     }
 
     pub fn len(&self) -> usize {
-        self.in_hand
+        self.outstanding
     }
 
     pub fn is_empty(&self) -> bool {
-        self.in_hand == 0
+        self.outstanding == 0
     }
 
     /// The first operation after `tag` that is ready to be sent.
@@ -308,7 +308,7 @@ impl Operations {
         self.timers.first().map(|(time, _)| time).filter(|time| *time < Time::NEVER)
     }
 
-    fn enlist(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
+    fn add_to_lists(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
         match phase {
             Phase::Queued => self.queue.insert((is_ordinary, tag)),
             Phase::Ready => self.ready.insert(tag),
@@ -317,7 +317,7 @@ impl Operations {
         self.timers.insert((timer, tag));
     }
 
-    fn delist(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
+    fn remove_from_lists(&mut self, tag: Tag, (phase, timer, is_ordinary): (Phase, Time, bool)) {
         match phase {
             Phase::Queued => self.queue.remove((is_ordinary, tag)),
             Phase::Ready => self.ready.remove(tag),

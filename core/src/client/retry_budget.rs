@@ -5,7 +5,7 @@
 
 use crate::time::{Span, Time};
 
-/// The most retries that can be saved up.
+/// The capacity of the bucket, in retries.
 const TOKENS_MAX: u64 = 16;
 
 #[derive(Clone, Debug, Default)]
@@ -21,7 +21,7 @@ impl RetryBudget {
         self.spent = self.spent.saturating_sub(1);
     }
 
-    /// Takes a token, if there is one. Time earns one in each `interval`.
+    /// Takes a token, if there is one. The bucket gains one token per `interval`.
     pub fn spend(&mut self, now: Time, interval: Span) -> bool {
         let earned = now.since(self.credited).0 / interval.0;
         self.credited = self.credited + interval.times(earned);

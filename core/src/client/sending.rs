@@ -1,10 +1,10 @@
 //! The client's output: session requests, connections, and requests that are ready.
 
 use super::{
-    Client, ClientNote, ClientOutput, Stage, Turn,
+    Client, ClientNote, ClientOutput, CloseStage, Turn,
     interface::IN_FLIGHT_LIMIT,
-    links::State,
-    operations::{Inquiry, Kind, Operation, Phase, SessionRequest, Tag, Try},
+    links::LinkState,
+    operations::{Attempt, Inquiry, Operation, OperationKind, Phase, SessionRequest, Tag},
     session::Session,
 };
 use crate::{
@@ -18,7 +18,7 @@ const URGENT_RESERVE: usize = 8;
 impl Client {
     /// Gives up a session that may have expired, and starts the session request that is needed now.
     pub(super) fn update_session(&mut self, turn: &mut Turn) {
-        if self.session_is_useless(turn.now) {
+        if self.should_abandon_session(turn.now) {
             self.give_up_session(turn, false);
         }
         let wanted = self.wanted_session_request(turn.now);
@@ -28,17 +28,17 @@ impl Client {
         self.end_session_request();
         if let Some(request) = wanted {
             let deadline = match (request, self.stage) {
-                (SessionRequest::Close, Stage::Closing(deadline)) => deadline,
+                (SessionRequest::Close, CloseStage::Closing(deadline)) => deadline,
                 _ => Time::NEVER,
             };
-            let tag = self.draw_tag();
-            self.operations.insert(tag, Kind::SessionRequest(request), Phase::Ready, deadline);
+            let tag = self.next_tag();
+            self.operations.insert(tag, OperationKind::SessionRequest(request), Phase::Ready, deadline);
             self.session_request = Some((tag, request));
         }
     }
 
     /// Whether the session may have expired, and no operation in it can still get an answer.
-    fn session_is_useless(&self, now: Time) -> bool {
+    fn should_abandon_session(&self, now: Time) -> bool {
         let executing = |tag| self.operations.get(tag).is_some_and(Operation::may_have_executed);
         self.session
             .as_ref()
@@ -50,14 +50,16 @@ impl Client {
             // A registration that was sent is awaited even if no write needs it now, because the next one will.
             let open =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
-            let wanted = self.operations.first_queued().is_some() || open && self.stage == Stage::Open;
+            let wanted = self.operations.first_queued().is_some() || open && self.stage == CloseStage::Open;
             return wanted.then_some(SessionRequest::Register);
         };
         let keep_alive = self.keep_alive_at(session).is_some_and(|at| now >= at);
         match self.stage {
-            Stage::Open => keep_alive.then_some(SessionRequest::KeepAlive),
-            Stage::Closing(deadline) => (self.outstanding() == 0 && now < deadline).then_some(SessionRequest::Close),
-            Stage::Closed => None,
+            CloseStage::Open => keep_alive.then_some(SessionRequest::KeepAlive),
+            CloseStage::Closing(deadline) => {
+                (self.outstanding() == 0 && now < deadline).then_some(SessionRequest::Close)
+            }
+            CloseStage::Closed => None,
         }
     }
 
@@ -69,11 +71,11 @@ impl Client {
 
     /// Disconnects a closing client when nothing is left to do.
     pub(super) fn update_close(&mut self, turn: &mut Turn) {
-        if matches!(self.stage, Stage::Closing(_)) && self.operations.is_empty() {
-            self.stage = Stage::Closed;
+        if matches!(self.stage, CloseStage::Closing(_)) && self.operations.is_empty() {
+            self.stage = CloseStage::Closed;
             self.session = None;
             while let Some(endpoint) = self.links.find_alive(|_| true) {
-                self.links.set_state(endpoint, State::Down);
+                self.links.set_state(endpoint, LinkState::Down);
                 turn.out.push(ClientOutput::Disconnect { endpoint });
             }
             turn.out.push(ClientOutput::Closed);
@@ -83,7 +85,7 @@ impl Client {
     /// Connects to the current endpoint if any operation waits for it, and gives up a connection that takes too long.
     pub(super) fn update_links(&mut self, turn: &mut Turn) {
         let endpoint = self.links.current();
-        if let State::Connecting { until } = self.links.state(endpoint)
+        if let LinkState::Connecting { until } = self.links.state(endpoint)
             && turn.now >= until
         {
             self.links.grow_timeout(endpoint);
@@ -92,15 +94,15 @@ impl Client {
         }
         let endpoint = self.links.current();
         if (!self.operations.is_empty() || self.watches.want_link()) && self.links.may_connect(turn.now) {
-            self.links.set_state(endpoint, State::Connecting { until: turn.now + self.links.timeout(endpoint) });
+            self.links.set_state(endpoint, LinkState::Connecting { until: turn.now + self.links.timeout(endpoint) });
             turn.out.push(ClientOutput::Connect { endpoint });
         }
     }
 
-    pub(super) fn send_what_can_go(&mut self, turn: &mut Turn) {
+    pub(super) fn send_ready(&mut self, turn: &mut Turn) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
-        let open = Try { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
+        let open = Attempt { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
         let open = open.extended(turn.now, self.links.timeout(endpoint));
         let trusted = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
         let mut last = Tag(0);
@@ -109,7 +111,7 @@ impl Client {
             // A write that no node has accepted yet is not sent in a session that may have expired, because its outcome
             // could become unknown.
             let operation = self.operations.get_mut(tag);
-            if trusted || !operation.is_write() || operation.has_lost_a_try() {
+            if trusted || !operation.is_write() || operation.has_lost_attempt() {
                 self.send(turn, tag, open);
             }
         }
@@ -121,7 +123,7 @@ impl Client {
             && session.has_room(if self.operations.get_mut(tag).is_urgent() { IN_FLIGHT_LIMIT } else { ordinary_max })
         {
             let given = session.assign(tag);
-            if let Kind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {
+            if let OperationKind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {
                 *sequence = Some(given);
             }
             self.send(turn, tag, open);
@@ -133,18 +135,18 @@ impl Client {
     }
 
     /// Suggests an election to the next node, if this operation has failed often enough.
-    fn suggest_if_due(&mut self, turn: &mut Turn, tag: Tag, to: &Try) {
+    fn suggest_if_due(&mut self, turn: &mut Turn, tag: Tag, to: &Attempt) {
         let operation = self.operations.get(tag).expect("only an outstanding operation is sent");
         let failed = match operation.kind {
-            Kind::SessionRequest(_) => operation.attempts.saturating_add(self.lost_session_requests),
-            Kind::Read { .. } | Kind::Write { .. } => operation.attempts,
+            OperationKind::SessionRequest(_) => operation.attempts.saturating_add(self.lost_session_requests),
+            OperationKind::Read { .. } | OperationKind::Write { .. } => operation.attempts,
         };
         let often = self.options.suggest_election_after > 0
             && failed > 0
             && !operation.is_pushed_back()
             && failed.is_multiple_of(self.options.suggest_election_after);
-        let lately = self.suggested.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
-        if often && !lately {
+        let is_recent = self.suggested.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
+        if often && !is_recent {
             self.suggested = Some((turn.now, to.connection));
             turn.note(ClientNote::Suggested { endpoint: to.endpoint });
             let request = ClientRequest::new(to.connection.0, Body::Suggest);
@@ -152,34 +154,36 @@ impl Client {
         }
     }
 
-    fn send(&mut self, turn: &mut Turn, tag: Tag, open: Try) {
+    fn send(&mut self, turn: &mut Turn, tag: Tag, open: Attempt) {
         self.suggest_if_due(turn, tag, &open);
         let session = self.session.as_ref();
         self.operations.change(tag, |operation| {
             let request = request(turn.now, tag, operation, session);
-            operation.begin_try(open);
-            if let (Kind::Read { operation: id, .. } | Kind::Write { operation: id, .. }, 2..) =
+            operation.begin_attempt(open);
+            if let (OperationKind::Read { operation: id, .. } | OperationKind::Write { operation: id, .. }, 2..) =
                 (&operation.kind, operation.attempts)
             {
                 turn.note(ClientNote::Retried { operation: *id, attempt: operation.attempts });
             }
             turn.out.push(ClientOutput::Send { endpoint: open.endpoint, request });
         });
-        self.links.ask(open.endpoint, turn.now);
+        self.links.record_request(open.endpoint, turn.now);
     }
 
     /// Asks the node whether it still works on an attempt, instead of sending the request again.
-    pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, open: Try) {
+    pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, open: Attempt) {
         let request = match (&self.operations.get_mut(tag).kind, &self.session) {
-            (Kind::Write { sequence: Some(sequence), .. }, Some(session)) => RequestKey::Write(session.id(), *sequence),
+            (OperationKind::Write { sequence: Some(sequence), .. }, Some(session)) => {
+                RequestKey::Write(session.id(), *sequence)
+            }
             _ => RequestKey::Tag(tag.0),
         };
         turn.out.push(ClientOutput::Send {
             endpoint: open.endpoint,
             request: ClientRequest::new(0, Body::Inquire { request }),
         });
-        self.links.ask(open.endpoint, turn.now);
-        self.operations.set_phase(tag, Phase::Open(Try { inquiry: Inquiry::Sent, ..open }));
+        self.links.record_request(open.endpoint, turn.now);
+        self.operations.set_phase(tag, Phase::Open(Attempt { inquiry: Inquiry::Sent, ..open }));
     }
 
     /// Closes connections on which no answer is expected.
@@ -187,7 +191,7 @@ impl Client {
         let current = self.links.current();
         let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.use_link(endpoint);
         while let Some(endpoint) = self.links.find_alive(|endpoint| endpoint != current && !is_used(endpoint)) {
-            self.links.set_state(endpoint, State::Down);
+            self.links.set_state(endpoint, LinkState::Down);
             turn.out.push(ClientOutput::Disconnect { endpoint });
         }
     }
@@ -197,19 +201,21 @@ fn request(now: Time, tag: Tag, operation: &Operation, session: Option<&Session>
     let tag = tag.0;
     let open = || session.expect("writes and these session requests are sent in an open session");
     match &operation.kind {
-        Kind::Read { caller, payload, mode, .. } => {
+        OperationKind::Read { caller, payload, mode, .. } => {
             ClientRequest { tag, caller: caller.clone(), body: Body::Read { mode: *mode, payload: payload.clone() } }
         }
-        Kind::Write { caller, payload, sequence, .. } => {
+        OperationKind::Write { caller, payload, sequence, .. } => {
             let sequence = sequence.expect("a write is sent under a sequence");
             let (session, acked, payload) = (open().id(), open().acked(), payload.clone());
             let body = Body::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload };
             ClientRequest { tag: 0, caller: caller.clone(), body }
         }
-        Kind::SessionRequest(SessionRequest::Register) => ClientRequest::new(tag, Body::Register),
-        Kind::SessionRequest(SessionRequest::KeepAlive) => {
+        OperationKind::SessionRequest(SessionRequest::Register) => ClientRequest::new(tag, Body::Register),
+        OperationKind::SessionRequest(SessionRequest::KeepAlive) => {
             ClientRequest::new(tag, Body::KeepAlive { session: open().id() })
         }
-        Kind::SessionRequest(SessionRequest::Close) => ClientRequest::new(tag, Body::Close { session: open().id() }),
+        OperationKind::SessionRequest(SessionRequest::Close) => {
+            ClientRequest::new(tag, Body::Close { session: open().id() })
+        }
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Session {
     id: SessionId,
     ttl: Span,
     /// The cluster has seen the session at this time or later.
-    heard: Time,
+    last_active: Time,
     /// Whether a node has refused or queued one of its writes for overload since it was last idle.
     is_held_back: bool,
     acked: Sequence,
@@ -30,8 +30,8 @@ impl Session {
     /// answer took long, the session is used for a while. Otherwise a client with a slow connection could never write.
     pub fn new(id: SessionId, ttl: Span, sent: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
-        let heard = sent.max(now - Span(ttl.0 / 2));
-        Self { id, ttl, heard, is_held_back: false, acked: Sequence(0), in_flight: VecDeque::new() }
+        let last_active = sent.max(now - Span(ttl.0 / 2));
+        Self { id, ttl, last_active, is_held_back: false, acked: Sequence(0), in_flight: VecDeque::new() }
     }
 
     pub fn id(&self) -> SessionId {
@@ -56,15 +56,15 @@ impl Session {
 
     /// Finishes a sequence number, and raises the mark up to the first one that is not finished.
     pub fn finish(&mut self, sequence: Sequence) {
-        let holder = self.position(sequence).and_then(|position| self.in_flight[position].take());
-        assert!(holder.is_some(), "a sequence is finished once");
+        let pending_operation = self.position(sequence).and_then(|position| self.in_flight[position].take());
+        assert!(pending_operation.is_some(), "a sequence is finished once");
         while let Some(None) = self.in_flight.front() {
             self.in_flight.pop_front();
             self.acked.0 += 1;
         }
     }
 
-    pub fn holder(&self, sequence: Sequence) -> Option<Tag> {
+    pub fn pending_operation(&self, sequence: Sequence) -> Option<Tag> {
         self.in_flight[self.position(sequence)?]
     }
 
@@ -89,8 +89,8 @@ impl Session {
     /// Records an answer to a request of this session that was sent at `sent`: the cluster saw the session then or
     /// later.
     pub fn note_activity(&mut self, sent: Time) {
-        self.heard = self.heard.max(sent);
-        // The answer to a write that has waited shows little, and the next write may wait as long.
+        self.last_active = self.last_active.max(sent);
+        // A delayed write only proves activity at its send time, and the next write may be delayed as long.
         self.is_held_back &= !self.is_idle();
     }
 
@@ -103,12 +103,12 @@ impl Session {
     }
 
     pub fn keep_alive_at(&self, percent: u8) -> Time {
-        self.heard + Span(self.ttl.0 / 100 * u64::from(percent))
+        self.last_active + Span(self.ttl.0 / 100 * u64::from(percent))
     }
 
     /// From this time on the session may expire before a request sent now is executed.
     pub fn may_expire_at(&self) -> Time {
-        self.heard + Span(self.ttl.0 / 4 * 3)
+        self.last_active + Span(self.ttl.0 / 4 * 3)
     }
 
     pub fn may_have_expired(&self, now: Time) -> bool {
@@ -159,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn a_session_known_late_is_trusted_for_a_quarter_of_its_lifetime() {
+    fn late_registration_is_trusted_for_a_quarter_of_ttl() {
         let late = Time::ZERO + Span::secs(60);
         let session = Session::new(session().id(), Span::secs(10), Time::ZERO, late);
         assert_eq!(session.may_expire_at(), late + Span::millis(2500));
     }
 
     #[test]
-    fn a_lifetime_no_cluster_would_give_does_not_expire_a_session_at_once() {
+    fn too_short_ttl_is_raised_to_the_minimum() {
         let session = Session::new(session().id(), Span::ZERO, Time::ZERO, Time::ZERO);
         assert!(!session.may_have_expired(Time::ZERO) && session.may_have_expired(Time::ZERO + SESSION_TTL_MIN));
     }

@@ -49,7 +49,7 @@ mod tests {
     use alloc::{collections::BTreeSet, vec::Vec};
 
     #[test]
-    fn it_agrees_with_a_set_whatever_comes_and_goes() {
+    fn matches_a_set_under_inserts_and_removals() {
         let (mut sorted, mut set, mut random) = (Sorted::default(), BTreeSet::new(), 1u32);
         for _ in 0..10_000 {
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);

@@ -9,7 +9,8 @@
 //! asks each member for the progress of one watch.
 
 use super::{
-    Client, ClientOutput, EndpointId, IgnoredAnswer, Stage, Turn, WatchEnd, WatchId, answers::Source, operations::Tag,
+    Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::Source,
+    operations::Tag,
 };
 use crate::{
     ids::Revision,
@@ -23,7 +24,7 @@ use alloc::{
 use bytes::Bytes;
 use core::ops::Bound;
 
-/// The interval between questions for progress, as a multiple of `try_timeout`.
+/// The interval between progress requests, as a multiple of `try_timeout`.
 pub(super) const PING_TIMEOUTS: u64 = 2;
 /// Maximum bytes of events of one revision. A larger one ends its watch.
 const REVISION_MAX: usize = 1 << 30;
@@ -33,7 +34,7 @@ struct Watch {
     payload: Bytes,
     /// The application has every event before it.
     next: Revision,
-    phase: Phase,
+    phase: WatchPhase,
     /// Number of refusals since the last answer.
     refused: u32,
     /// Bytes of events that the application has not consumed yet.
@@ -45,7 +46,7 @@ struct Watch {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
+enum WatchPhase {
     /// It is opened as soon as the current endpoint is connected.
     Ready,
     /// It is opened again, but not before this time.
@@ -55,7 +56,7 @@ enum Phase {
 
 /// A watch at a member.
 #[derive(Clone, Copy, Debug)]
-struct Opened {
+struct OpenWatch {
     endpoint: EndpointId,
     /// Identifies the connection.
     connection: Tag,
@@ -70,7 +71,7 @@ pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
     ready: BTreeSet<WatchId>,
     waiting: BTreeSet<(Time, WatchId)>,
-    opened: BTreeMap<Tag, Opened>,
+    opened: BTreeMap<Tag, OpenWatch>,
     ping_at: Time,
     /// The watch whose progress was asked for last.
     pinged: Tag,
@@ -91,39 +92,39 @@ impl Watches {
         Time::earlier(ping, self.waiting.first().map(|(time, _)| *time))
     }
 
-    /// Makes those watches ready that have waited long enough.
+    /// Marks watches as ready once their backoff is over.
     pub fn wake(&mut self, now: Time) {
         while let Some((time, id)) = self.waiting.first().copied()
             && time <= now
         {
-            self.set_phase(id, Phase::Ready);
+            self.set_phase(id, WatchPhase::Ready);
         }
     }
 
-    fn set_phase(&mut self, id: WatchId, phase: Phase) {
+    fn set_phase(&mut self, id: WatchId, phase: WatchPhase) {
         let watch = self.watches.get_mut(&id).expect("only a watch has a phase");
         let before = core::mem::replace(&mut watch.phase, phase);
         // The next member sends that revision from its beginning.
         watch.parts = Vec::new();
-        self.delist(id, before);
+        self.remove_from_lists(id, before);
         match phase {
-            Phase::Ready => _ = self.ready.insert(id),
-            Phase::Waiting(time) => _ = self.waiting.insert((time, id)),
-            Phase::Open(_) => {}
+            WatchPhase::Ready => _ = self.ready.insert(id),
+            WatchPhase::Waiting(time) => _ = self.waiting.insert((time, id)),
+            WatchPhase::Open(_) => {}
         }
     }
 
-    fn delist(&mut self, id: WatchId, phase: Phase) {
+    fn remove_from_lists(&mut self, id: WatchId, phase: WatchPhase) {
         match phase {
-            Phase::Ready => _ = self.ready.remove(&id),
-            Phase::Waiting(time) => _ = self.waiting.remove(&(time, id)),
-            Phase::Open(_) => {}
+            WatchPhase::Ready => _ = self.ready.remove(&id),
+            WatchPhase::Waiting(time) => _ = self.waiting.remove(&(time, id)),
+            WatchPhase::Open(_) => {}
         }
     }
 
     fn remove(&mut self, id: WatchId) -> Option<Watch> {
         let watch = self.watches.remove(&id)?;
-        self.delist(id, watch.phase);
+        self.remove_from_lists(id, watch.phase);
         Some(watch)
     }
 
@@ -133,7 +134,7 @@ impl Watches {
             self.opened.iter().filter(|(_, opened)| opened.endpoint == endpoint).map(|(tag, _)| *tag).collect();
         for tag in lost {
             if let Some(id) = self.opened.remove(&tag).and_then(|opened| opened.watch) {
-                self.set_phase(id, Phase::Ready);
+                self.set_phase(id, WatchPhase::Ready);
             }
         }
     }
@@ -141,12 +142,19 @@ impl Watches {
 
 impl Client {
     pub(super) fn watch(&mut self, turn: &mut Turn, id: WatchId, payload: Bytes, from: Revision) {
-        if self.stage != Stage::Open {
+        if self.stage != CloseStage::Open {
             turn.out.push(ClientOutput::WatchEnded { watch: id, why: WatchEnd::Closed });
             return;
         }
-        let watch =
-            Watch { payload, next: from, phase: Phase::Ready, refused: 0, unread: 0, consumed: 0, parts: Vec::new() };
+        let watch = Watch {
+            payload,
+            next: from,
+            phase: WatchPhase::Ready,
+            refused: 0,
+            unread: 0,
+            consumed: 0,
+            parts: Vec::new(),
+        };
         let before = self.watches.watches.insert(id, watch);
         assert!(before.is_none(), "each watch has an id of its own");
         self.watches.ready.insert(id);
@@ -154,18 +162,18 @@ impl Client {
 
     pub(super) fn unwatch(&mut self, turn: &mut Turn, id: WatchId) {
         let Some(watch) = self.watches.remove(id) else { return };
-        if let Phase::Open(tag) = watch.phase {
+        if let WatchPhase::Open(tag) = watch.phase {
             self.end_at_member(turn, tag);
         }
     }
 
-    /// The application has consumed events. The member learns it in large steps.
+    /// The application has consumed events. Their credit is returned to the member in large batches.
     pub(super) fn consumed(&mut self, turn: &mut Turn, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
         let bytes = bytes.min(watch.unread);
         watch.unread -= bytes;
         watch.consumed += bytes;
-        if let Phase::Open(tag) = watch.phase
+        if let WatchPhase::Open(tag) = watch.phase
             && 2 * watch.consumed >= self.options.watch_credit as usize
         {
             let credit = core::mem::take(&mut watch.consumed) as u32;
@@ -174,28 +182,28 @@ impl Client {
                 endpoint,
                 request: ClientRequest::new(tag.0, Body::WatchCredit { credit }),
             });
-            self.links.ask(endpoint, turn.now);
+            self.links.record_request(endpoint, turn.now);
         }
     }
 
     /// Opens watches at the current endpoint, and asks for progress.
-    pub(super) fn tend_watches(&mut self, turn: &mut Turn) {
+    pub(super) fn update_watches(&mut self, turn: &mut Turn) {
         if let Some(connection) = self.links.current_connection() {
             let endpoint = self.links.current();
             while let Some(id) = self.watches.ready.first().copied() {
-                let tag = self.draw_tag();
+                let tag = self.next_tag();
                 if self.watches.opened.is_empty() {
                     self.watches.ping_at = turn.now + self.options.try_timeout.times(PING_TIMEOUTS);
                 }
-                self.watches.set_phase(id, Phase::Open(tag));
-                self.watches.opened.insert(tag, Opened { endpoint, connection, watch: Some(id) });
+                self.watches.set_phase(id, WatchPhase::Open(tag));
+                self.watches.opened.insert(tag, OpenWatch { endpoint, connection, watch: Some(id) });
                 let watch = self.watches.watches.get_mut(&id).expect("it is ready");
                 watch.consumed = 0;
                 let credit = (self.options.watch_credit as usize).saturating_sub(watch.unread) as u32;
                 let request =
                     ClientRequest::new(tag.0, Body::Watch { from: watch.next, credit, payload: watch.payload.clone() });
                 turn.out.push(ClientOutput::Send { endpoint, request });
-                self.links.ask(endpoint, turn.now);
+                self.links.record_request(endpoint, turn.now);
             }
         }
         if turn.now >= self.watches.ping_at && !self.watches.opened.is_empty() {
@@ -204,7 +212,7 @@ impl Client {
         }
     }
 
-    /// Asks each member in use for the progress of one watch, each time of another one.
+    /// Asks each member in use for the progress of one watch, in rotation.
     fn ping(&mut self, turn: &mut Turn) {
         let last = self.watches.pinged;
         let after = self.watches.opened.range((Bound::Excluded(last), Bound::Unbounded));
@@ -220,7 +228,7 @@ impl Client {
         for (endpoint, tag) in asked {
             let request = ClientRequest::new(tag.0, Body::WatchCredit { credit: 0 });
             turn.out.push(ClientOutput::Send { endpoint, request });
-            self.links.ask(endpoint, turn.now);
+            self.links.record_request(endpoint, turn.now);
         }
     }
 
@@ -243,7 +251,7 @@ impl Client {
         if from > watch.next {
             // An answer was lost on the way. Connections do not lose any, but a faulty driver or member might.
             self.end_at_member(turn, tag);
-            return self.watches.set_phase(id, Phase::Ready);
+            return self.watches.set_phase(id, WatchPhase::Ready);
         }
         (watch.next, watch.refused) = (next, 0);
         if from == next && !payload.is_empty() {
@@ -270,7 +278,7 @@ impl Client {
         let (endpoint, credit) = (self.watches.opened[&tag].endpoint, part.len() as u32);
         turn.out
             .push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::WatchCredit { credit }) });
-        self.links.ask(endpoint, turn.now);
+        self.links.record_request(endpoint, turn.now);
     }
 
     /// Asks a member to end a watch. Further answers to it do not count.
@@ -279,25 +287,25 @@ impl Client {
         opened.watch = None;
         let endpoint = opened.endpoint;
         turn.out.push(ClientOutput::Send { endpoint, request: ClientRequest::new(tag.0, Body::Unwatch) });
-        self.links.ask(endpoint, turn.now);
+        self.links.record_request(endpoint, turn.now);
     }
 
-    /// Whether this answers the end of a watch.
+    /// Whether this response confirms an `Unwatch`.
     pub(super) fn is_unwatched(&mut self, source: Source, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
-        let is_so =
+        let matches =
             opened.is_some_and(|opened| (opened.endpoint, opened.connection) == source && opened.watch.is_none());
-        if is_so {
+        if matches {
             self.watches.opened.remove(&tag);
         }
-        is_so
+        matches
     }
 
     /// Handles the refusal of a watch. Returns false if the tag belongs to none.
     pub(super) fn watch_refused(&mut self, turn: &mut Turn, source: Source, tag: Tag, refusal: &Refusal) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
-        let Some(&Opened { endpoint, watch, .. }) = opened else { return false };
-        // The member has ended it in the same moment as the application. Its answer to the request for that follows.
+        let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };
+        // The member and the application ended the watch concurrently. The answer to `Unwatch` follows.
         let Some(id) = watch else { return true };
         self.watches.opened.remove(&tag);
         match refusal {
@@ -311,7 +319,7 @@ impl Client {
                 watch.refused = watch.refused.saturating_add(1);
                 let refused = watch.refused;
                 let wait = self.backoff(refused);
-                self.watches.set_phase(id, Phase::Waiting(turn.now + wait));
+                self.watches.set_phase(id, WatchPhase::Waiting(turn.now + wait));
                 let leader = if let Refusal::NotLeader { leader } = refusal { *leader } else { None };
                 self.leave(turn, endpoint, leader);
             }

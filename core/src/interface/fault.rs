@@ -22,7 +22,7 @@ pub enum Fault {
         /// The index after which the states differ.
         index: Index,
     },
-    /// A change of the configuration has taken the vote of this disk, and the voters of this epoch can do without it.
+    /// A configuration change has removed this disk, and the voters of this epoch no longer need it.
     Removed { epoch: Epoch },
 }
 

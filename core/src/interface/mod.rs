@@ -55,7 +55,7 @@ pub enum Input {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
-    /// Bulk data moves on the link to a peer, and more is under way. The driver's [`Outbox`](crate::wire::Outbox) says
+    /// Bulk data moves on the link to a peer, and more is in flight. The driver's [`Outbox`](crate::wire::Outbox) says
     /// when.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration,

@@ -38,7 +38,7 @@ pub enum Note {
     RefusedLink { peer: NodeId, why: LinkRefusal },
     /// An input was ignored.
     Ignored(Ignored),
-    /// The node misses its leader and starts a pre-vote.
+    /// The node has lost contact with its leader and starts a pre-vote.
     PreVoteStarted {
         /// The view it would lead.
         view: View,
@@ -92,7 +92,7 @@ pub enum Note {
         session: SessionId,
         sequence: Sequence,
     },
-    /// A client's request was a repetition, and got the reply of the first execution.
+    /// A client's request was a duplicate, and got the reply of the first execution.
     Repeated { session: SessionId, sequence: Sequence },
     /// A session expired.
     Expired { session: SessionId },
@@ -112,7 +112,7 @@ pub enum Note {
         /// The last missing index.
         to: Index,
     },
-    /// A proposal was repeated, because too few members had answered.
+    /// A proposal was retransmitted, because too few members had answered.
     Retransmitted { index: Index },
     /// The leader queued commands that a follower forwarded.
     ForwardTaken {
@@ -178,7 +178,7 @@ pub enum Note {
         /// Hash of the state in it.
         state_hash: u64,
     },
-    /// The transfer of a snapshot was given up: it is damaged or no longer needed.
+    /// The transfer of a snapshot was aborted: it is damaged or no longer needed.
     TransferGivenUp {
         /// The last index in it.
         index: Index,
@@ -210,7 +210,7 @@ pub enum Note {
         /// Whether the node started a pre-vote.
         heeded: bool,
     },
-    /// The disk has no space for this file. The node continues without it and tries again later.
+    /// The disk has no space for this file. The node continues without it and retries later.
     DiskFull { file: FileId },
     /// A batch was executed, or reads were confirmed, and the first request had waited for
     /// [`crate::options::Options::slow_request`] or longer. The three spans follow each other and end now.
@@ -228,7 +228,7 @@ pub enum Note {
         /// Time from then until the batch was committed and executed, or the reads were confirmed.
         consensus: Span,
     },
-    /// A command was refused for overload: the queue was too long for it, or its time ran out there.
+    /// A command was refused for overload: the queue was too long for it, or it timed out in the queue.
     Shed,
     /// An operator asks to transfer the leadership, to change the configuration, or to copy the state.
     Admin { caller: Caller, request: Box<Admin> },

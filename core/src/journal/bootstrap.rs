@@ -1,9 +1,9 @@
-//! Formats the disk of a first member whose cluster begins with the state of a backup.
+//! Formats the disk of an initial member whose cluster begins with the state of a backup.
 //!
 //! Each member of such a cluster starts with the same snapshot. If one of them had another backup, or none, their logs
-//! would begin at different places, and they would agree on nothing. So the *origin* of a restored disk, a hash of its
+//! would begin at different indexes, and they would agree on nothing. So the *origin* of a restored disk, a hash of its
 //! backup, is half of the disk's nonce, and the genesis hash of its identity covers it. Members with different genesis
-//! hashes refuse each other's links, and without links they bootstrap no cluster.
+//! hashes refuse each other's links, and without links they cannot bootstrap a cluster.
 
 use super::{Identity, identity, snapshot::Draft};
 use crate::{
@@ -23,22 +23,23 @@ pub(super) fn is_restored(genesis: u64, configuration: u64, nonce: DiskNonce) ->
     genesis == genesis_hash(configuration, nonce)
 }
 
-/// The nonce of a disk that joins a cluster that was restored from a backup. `initial member` is one of its first disks.
+/// The nonce of a disk that joins a cluster that was restored from a backup. `initial` is the nonce of one of its
+/// initial disks.
 pub(super) fn join(initial: DiskNonce, random: u128) -> DiskNonce {
     DiskNonce(initial.0 >> 64 << 64 | random >> 64)
 }
 
-/// The disk operations that format a data directory with a state, in this order: [`Bootstrapping::begin`],
-/// [`Bootstrapping::block`] for each block, [`Bootstrapping::finish`]. Each must be durable before the next.
+/// The disk operations that format a data directory with a state, in this order: [`RestoreFormatter::begin`],
+/// [`RestoreFormatter::block`] for each block, [`RestoreFormatter::finish`]. Each must be durable before the next.
 #[derive(Clone, Debug)]
-pub struct Bootstrapping {
+pub struct RestoreFormatter {
     identity: Identity,
     draft: Draft,
 }
 
-impl Bootstrapping {
-    /// Starts with the operation that creates the snapshot file. `random` tells this disk from all others with the same
-    /// `origin`. The state is the one after `index`.
+impl RestoreFormatter {
+    /// Starts with the operation that creates the snapshot file. `random` distinguishes this disk from all others with
+    /// the same `origin`. The state is the one after `index`.
     pub fn begin(
         node: NodeId,
         (origin, random): (u64, u64),

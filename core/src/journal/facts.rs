@@ -14,7 +14,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A statement that a disk contains.
+/// A piece of information that is stored on a disk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fact {
     /// An acceptance with its payload.
@@ -62,7 +62,7 @@ pub struct Extent {
 }
 
 /// The facts that a [`DiskAction::Write`] makes durable. Records in a segment are valid only once the identity names
-/// that segment or a later one; [`Witness`] keeps track of that.
+/// that segment or a later one; [`DurabilityTracker`] keeps track of that.
 pub fn facts(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Fact> {
     extents(file, writes).into_iter().map(|extent| extent.fact).collect()
 }
@@ -103,17 +103,17 @@ pub fn contents(bytes: &Bytes) -> Vec<Extent> {
     extents
 }
 
-/// Passes contiguous writes to `see` as one piece, in ascending order.
-fn runs(writes: &[(u64, Bytes)], see: &mut dyn FnMut(u64, &[u8])) {
+/// Passes contiguous writes to `visit` as one piece, in ascending order.
+fn runs(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
     if !writes.is_sorted_by_key(|(offset, _)| *offset) {
         let mut sorted = writes.to_vec();
         sorted.sort_by_key(|(offset, _)| *offset);
-        return runs(&sorted, see);
+        return runs(&sorted, visit);
     }
     for run in writes.chunk_by(|(start, bytes), (next, _)| *start + bytes.len() as u64 == *next) {
         match run {
-            [(offset, bytes)] => see(*offset, bytes),
-            pieces => see(pieces[0].0, &pieces.iter().map(|(_, bytes)| &**bytes).collect::<Vec<_>>().concat()),
+            [(offset, bytes)] => visit(*offset, bytes),
+            pieces => visit(pieces[0].0, &pieces.iter().map(|(_, bytes)| &**bytes).collect::<Vec<_>>().concat()),
         }
     }
 }
@@ -157,15 +157,15 @@ fn record(header: &Header) -> Fact {
 /// Follows the operations of one disk as they become durable. Facts of a segment that no identity names yet are held
 /// back, because a crash would undo them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Witness {
+pub struct DurabilityTracker {
     newest: u64,
     held: BTreeMap<u64, Vec<Fact>>,
 }
 
-impl Witness {
-    /// Records that `action` is durable, and returns the facts that are certain from now on. `see` receives everything
-    /// written to a segment, certain or not.
-    pub fn durable(&mut self, action: &DiskAction, see: impl FnMut(&Extent)) -> Vec<Fact> {
+impl DurabilityTracker {
+    /// Records that `action` is durable, and returns the facts that are certain from now on. `visit` receives
+    /// everything written to a segment, certain or not.
+    pub fn durable(&mut self, action: &DiskAction, visit: impl FnMut(&Extent)) -> Vec<Fact> {
         match action {
             DiskAction::Create { file: FileId::Segment(segment), .. }
             | DiskAction::Reuse { file: FileId::Segment(segment), .. } => {
@@ -183,7 +183,7 @@ impl Witness {
             | DiskAction::Write { file: FileId::Snapshot(_), .. } => Vec::new(),
             DiskAction::Write { file: FileId::Segment(segment), writes } => {
                 let extents = extents(FileId::Segment(*segment), writes);
-                extents.iter().for_each(see);
+                extents.iter().for_each(visit);
                 let found = extents.into_iter().map(|extent| extent.fact);
                 if *segment <= self.newest {
                     return found.collect();

@@ -14,7 +14,7 @@
 
 use super::{
     Recovered, RecoveredEntry,
-    record::{Item, Record},
+    record::{Record, StoredRecord},
 };
 use crate::{
     batch::Batch,
@@ -32,19 +32,19 @@ pub(super) type Position = (u64, u32);
 
 #[derive(Default)]
 pub(super) struct Fold {
-    entries: BTreeMap<Index, Entry>,
-    /// Indexes that the next commit index record would commit.
+    entries: BTreeMap<Index, IndexState>,
+    /// The indexes that the next commit index record would commit.
     undecided: BTreeSet<Index>,
     commit_index: Index,
     losses: Vec<Position>,
     /// Repaired losses. They count again if an index up to the commit index has no committed batch.
-    over: Vec<Position>,
+    repaired: Vec<Position>,
     /// The first record that the latest incarnation wrote itself. `None` while that is unknown.
-    life: Option<Position>,
+    incarnation: Option<Position>,
     divergence: Option<Index>,
 }
 
-struct Entry {
+struct IndexState {
     at: Position,
     accepted: Option<(View, Batch)>,
     committed: bool,
@@ -55,30 +55,32 @@ struct Entry {
 
 impl Fold {
     /// Records from `at` on were written by a new incarnation; earlier ones already existed when it started.
-    pub(super) fn begin_life(&mut self, at: Position) {
-        self.life = Some(at);
+    pub(super) fn begin_incarnation(&mut self, at: Position) {
+        self.incarnation = Some(at);
     }
 
     /// Replays the next record.
-    pub(super) fn take(&mut self, at: Position, item: Item) {
+    pub(super) fn take(&mut self, at: Position, item: StoredRecord) {
         match item {
-            Item::Record(Record::Accepted { view, index, batch }) => self.accepted(at, view, index, batch),
-            Item::Record(Record::Committed { index, batch }) => self.committed(at, index, batch),
-            Item::Unknown { index, unknown } => self.unknown(at, index, unknown),
-            Item::Record(Record::CommitIndex { index }) => self.commit_index(index),
-            Item::Loss => {
+            StoredRecord::Record(Record::Accepted { view, index, batch }) => self.accepted(at, view, index, batch),
+            StoredRecord::Record(Record::Committed { index, batch }) => self.committed(at, index, batch),
+            StoredRecord::Unknown { index, unknown } => self.unknown(at, index, unknown),
+            StoredRecord::Record(Record::CommitIndex { index }) => self.commit_index(index),
+            StoredRecord::Loss => {
                 self.undecided.clear();
                 self.losses.push(at);
             }
-            Item::Record(Record::Whole) => {
-                let life = self.life;
-                self.over.extend(self.losses.extract_if(.., |loss| life.is_some_and(|life| *loss < life)));
+            StoredRecord::Record(Record::Whole) => {
+                let incarnation = self.incarnation;
+                self.repaired.extend(
+                    self.losses.extract_if(.., |loss| incarnation.is_some_and(|incarnation| *loss < incarnation)),
+                );
             }
         }
     }
 
     fn accepted(&mut self, at: Position, view: View, index: Index, batch: Batch) {
-        let entry = self.entries.entry(index).or_insert_with(|| Entry::new(at));
+        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
         entry.at = at;
         if entry.committed {
             return;
@@ -101,7 +103,7 @@ impl Fold {
     }
 
     fn committed(&mut self, at: Position, index: Index, batch: Batch) {
-        let entry = self.entries.entry(index).or_insert_with(|| Entry::new(at));
+        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
         entry.at = at;
         match entry.committed_digest() {
             Some(digest) if digest != batch.digest() => self.diverged(index),
@@ -111,7 +113,7 @@ impl Fold {
     }
 
     fn unknown(&mut self, at: Position, index: Index, unknown: Unknown) {
-        let entry = self.entries.entry(index).or_insert_with(|| Entry::new(at));
+        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
         entry.at = at;
         match entry.committed_digest() {
             Some(digest) if unknown.committed && digest != unknown.digest => self.diverged(index),
@@ -157,7 +159,7 @@ impl Fold {
         self.divergence = self.divergence.or(Some(index));
     }
 
-    fn holds_what_its_floor_covers(&self, base: Index) -> bool {
+    fn has_all_committed_batches(&self, base: Index) -> bool {
         let commit_index = self.commit_index.max(base);
         let covered = self.entries.range((Bound::Excluded(base), Bound::Included(commit_index)));
         covered.filter(|(_, entry)| entry.committed_digest().is_some()).count() as u64 == commit_index.0 - base.0
@@ -165,8 +167,8 @@ impl Fold {
 
     /// The recovered state. A snapshot replaces everything up to `base`.
     pub(super) fn finish(mut self, identity: super::Identity, base: Index) -> Recovered {
-        let over = if self.holds_what_its_floor_covers(base) { &[][..] } else { &self.over };
-        let last_loss = self.losses.iter().chain(over).max().copied();
+        let repaired = if self.has_all_committed_batches(base) { &[][..] } else { &self.repaired };
+        let last_loss = self.losses.iter().chain(repaired).max().copied();
         let entries = self.entries.split_off(&base.next()).into_iter().map(|(index, entry)| RecoveredEntry {
             index,
             accepted: entry.accepted,
@@ -186,7 +188,7 @@ impl Fold {
     }
 }
 
-impl Entry {
+impl IndexState {
     fn new(at: Position) -> Self {
         Self { at, accepted: None, committed: false, unknown: None, earlier: Vec::new() }
     }

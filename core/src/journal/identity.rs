@@ -50,7 +50,7 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// Whether the values are in a range that a node can have written. They must leave room to count further.
+    /// Whether the values are in a range that a node can have written. Counters must be far from overflow.
     fn is_plausible(&self) -> bool {
         let index = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
         let block = self.snapshot.map_or(1, |seal| seal.block);
@@ -62,8 +62,8 @@ impl Stored {
     }
 }
 
-/// The operation that creates the identity file of a new directory. If its cluster begins with the state of a backup,
-/// that is in `snapshot`, which must be durable.
+/// The operation that creates the identity file of a new directory. For a cluster restored from a backup, `snapshot`
+/// holds that state and must be durable.
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
     let slot = block::encode(
         MAGIC,
@@ -126,7 +126,7 @@ pub fn identity_of(image: &[u8]) -> Option<Identity> {
     choose(image).ok().map(|file| file.stored.identity)
 }
 
-/// Whether an identity file is what an interrupted attempt to write the first one leaves: nothing, zeros, or a cut file
+/// Whether an identity file is left over from an interrupted format: empty, all zeros, or a truncated file
 /// in which no two slots agree.
 pub fn is_unfinished(image: &[u8]) -> bool {
     let begins = image.iter().zip(MAGIC).all(|(byte, expected)| *byte == expected);
@@ -189,7 +189,7 @@ fn good(block: Block<Stored>) -> Option<Stored> {
 }
 
 fn newest_pair(slots: &[Stored]) -> Option<Stored> {
-    let paired = slots.iter().enumerate().filter(|(place, slot)| slots[..*place].contains(slot));
+    let paired = slots.iter().enumerate().filter(|(position, slot)| slots[..*position].contains(slot));
     paired.map(|(_, slot)| slot).max_by_key(|slot| slot.counter).cloned()
 }
 

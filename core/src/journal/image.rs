@@ -1,4 +1,4 @@
-//! Reads a file during the opening: in large pieces, and around unreadable sectors.
+//! Reads a file during recovery: in large pieces, and around unreadable sectors.
 
 use crate::interface::{FileId, ReadDisk};
 use alloc::{vec, vec::Vec};
@@ -8,7 +8,7 @@ const PIECE: u64 = 16 << 10;
 /// The smallest range that is tried before it counts as unreadable.
 const SECTOR: u64 = 512;
 /// Pieces kept in memory. The id table and the data area are read in parallel, and a record may span two pieces.
-const KEPT: usize = 3;
+const CACHED_PIECES: usize = 3;
 
 /// A file of known length.
 pub(super) struct Image<'a> {
@@ -31,12 +31,12 @@ fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
     let in_chunk = |chunk: &[u8]| chunk.chunks_exact(8).position(|eight| eight[..4] == magic);
     let mut chunks = bytes.chunks(BLANK.len()).enumerate().filter(|(_, chunk)| **chunk != BLANK[..chunk.len()]);
-    chunks.find_map(|(place, chunk)| Some(place * BLANK.len() + in_chunk(chunk)? * 8))
+    chunks.find_map(|(position, chunk)| Some(position * BLANK.len() + in_chunk(chunk)? * 8))
 }
 
 impl<'a> Image<'a> {
     pub(super) fn new(disk: &'a mut dyn ReadDisk, file: FileId, length: u64) -> Self {
-        Self { disk, file, length, pieces: Vec::with_capacity(KEPT) }
+        Self { disk, file, length, pieces: Vec::with_capacity(CACHED_PIECES) }
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -68,7 +68,7 @@ impl<'a> Image<'a> {
             let piece = self.piece(at);
             let bytes = &piece.bytes[((at - piece.start) as usize).min(piece.bytes.len())..];
             match find_in(bytes, magic) {
-                Some(place) => return Some(at + place as u64),
+                Some(position) => return Some(at + position as u64),
                 None => at = piece.start + PIECE,
             }
         }
@@ -77,12 +77,12 @@ impl<'a> Image<'a> {
 
     fn piece(&mut self, at: u64) -> &Piece {
         let start = at - at % PIECE;
-        if let Some(place) = self.pieces.iter().position(|piece| piece.start == start) {
+        if let Some(position) = self.pieces.iter().position(|piece| piece.start == start) {
             // The most recently used piece is the last.
-            let piece = self.pieces.remove(place);
+            let piece = self.pieces.remove(position);
             self.pieces.push(piece);
         } else {
-            if self.pieces.len() == KEPT {
+            if self.pieces.len() == CACHED_PIECES {
                 self.pieces.remove(0);
             }
             let piece = self.load(start);

@@ -1,6 +1,6 @@
 //! The journal: a write-ahead log with group commit that survives crashes and detects damaged disks.
 //!
-//! The replica hands in records and promises, and takes a [`Ticket`]. A message that depends on them leaves only when
+//! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on them leaves only when
 //! [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver performs them.
 //!
 //! # Files
@@ -13,9 +13,9 @@
 //! ```
 //! A *round* is one group commit: one write and one sync for all records that arrived during the round before. Each
 //! record also has an *id slot*, a second copy of its header far away from it. Slots are written later, together for
-//! several rounds, as their *seal*, because writing in two places slows a disk down. A round takes the slots along once
-//! the oldest has waited for four times the idle time; if no round comes for the idle time, they are written alone.
-//! There is one round at a time, and no round spans two segments. So at any moment
+//! several rounds, as their *seal*, because writing at two offsets slows a disk down. A round also writes the slots
+//! once the oldest has waited for four times the idle time; if no round comes for the idle time, they are written
+//! alone. There is one round at a time, and no round spans two segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
 //! * every record up to the seal before the last is durable *and sealed*.
@@ -81,18 +81,19 @@
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
 //! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So a full disk
 //! fails only the creation of the *next* segment or of a snapshot, and nothing relies on either yet. The node
-//! continues: the snapshot is given up, and the segment is tried again every [`ROOM_PAUSE`]. When the current segment
-//! is full too, records wait. [`Journal::waiting_since`] then reports for how long, and the replica leaves leadership
-//! to others. One obsolete segment file is always kept, because it can become the next segment without new space.
-//! A node that starts on a full disk retries its first segment in the same way, and has acknowledged nothing until
-//! then.
+//! continues: the snapshot is given up, and the segment is retried every [`DISK_FULL_RETRY_INTERVAL`]. When the current
+//! segment is full too, records wait. [`Journal::waiting_since`] then reports for how long, and the replica leaves
+//! leadership to others. One obsolete segment file is always kept, because it can become the next segment without new
+//! space. A node that starts on a full disk retries its first segment in the same way, and has acknowledged nothing
+//! until then.
 //!
 //! # A blocked disk
 //! A driver may find that nothing can be written at all: the data directory was deleted or unmounted, or its file
-//! system is read-only. It reports that ([`Journal::block`]), and no operation completes until it is over, if ever. So
-//! nothing becomes durable meanwhile, and nothing is acknowledged as durable. Everything acknowledged before stays true
-//! while this process lives, because it is in memory too. When the process ends, the disk is as it was after the last
-//! completed operation, which is an ordinary crash; or it is lost with the directory, and then never votes again (H12).
+//! system is read-only. It reports that ([`Journal::set_blocked`]), and no operation completes until it is over, if
+//! ever. So nothing becomes durable meanwhile, and nothing is acknowledged as durable. Everything acknowledged before
+//! stays true while this process lives, because it is in memory too. When the process ends, the disk is as it was after
+//! the last completed operation, which is an ordinary crash; or it is lost with the directory, and then never votes
+//! again (H12).
 //!
 //! # Not here, on purpose
 //! Reads after the opening, except for snapshots that peers ask for; retries of a failed write, which stops the node;
@@ -116,9 +117,9 @@ mod tests;
 mod writer;
 
 pub use crate::message::SnapshotSeal;
-pub use bootstrap::Bootstrapping;
+pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
-pub use facts::{Extent, Fact, Witness, contents, extents, facts};
+pub use facts::{DurabilityTracker, Extent, Fact, contents, extents, facts};
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
@@ -131,21 +132,21 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
-    message::{Bootstrapped, Unknown},
+    message::{BootstrapInfo, Unknown},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
 use fold::Fold;
 use identity::IdentityFile;
-use record::{Header, Item};
+use record::{Header, StoredRecord};
 use serde::{Deserialize, Serialize};
 use snapshot::{Loss, Snapshots};
-use writer::{Creation, Round, Segment, Stage};
+use writer::{Creation, Round, Segment, WriterStage};
 
-/// How long to wait before something is created again on a full disk.
-pub const ROOM_PAUSE: Span = Span::millis(500);
+/// The interval between attempts to create a file on a full disk.
+pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 
-/// Unsynced bytes beyond which [`Journal::is_behind`] asks callers to hold back.
+/// Unsynced bytes beyond which [`Journal::is_behind`] applies backpressure.
 const BACKLOG_MAX: usize = 64 << 20;
 /// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB a second.
 const TIME_PER_KIB: Span = Span::millis(20);
@@ -153,7 +154,7 @@ const TIME_PER_KIB: Span = Span::millis(20);
 /// Version of every file format in this module.
 const FORMAT_VERSION: u32 = 8;
 
-/// A point in the journal that covers everything handed in before.
+/// A point in the journal that covers everything appended before.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
     records: u64,
@@ -174,10 +175,10 @@ pub struct Identity {
     /// Hash of the configuration for which the directory was formatted, and of the backup from which it was restored,
     /// if it was.
     pub genesis: u64,
-    /// The cluster's id and the disk nonces of its first members, in their order. Set when the cluster is bootstrapped.
+    /// The cluster's id and the disk nonces of its initial members, in their order. Set when the cluster is
+    /// bootstrapped.
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
-    /// The stretch of the log on which this disk votes, once its epoch is a later one than the first. The epoch is that
-    /// of `promised`.
+    /// The epoch in which this disk votes, which is that of `promised`. `None` in the first epoch.
     pub entered: Option<Box<Entered>>,
 }
 
@@ -188,14 +189,14 @@ impl Identity {
     }
 }
 
-/// The stretch of the log on which a disk votes.
+/// The epoch in which a disk votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entered {
     /// The first index of the epoch. Everything below it is committed.
     pub first: Index,
     /// The configuration of the epoch.
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in their order. Empty while these are the disks that bootstrapped the cluster.
+    /// The disk that votes for each member, in their order. Empty while the initial disks still vote.
     pub disks: Vec<DiskNonce>,
     /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
@@ -204,7 +205,7 @@ pub struct Entered {
 /// The content of a disk after recovery.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// Its incarnation is that of the starting run, its promise the highest found anywhere on the disk.
+    /// The identity, with the new incarnation and the highest promise found anywhere on the disk.
     pub identity: Identity,
     /// Everything up to here is in a snapshot and not in `entries`.
     pub base: Index,
@@ -246,7 +247,7 @@ pub fn format_to_join(
     node: NodeId,
     random: u128,
     configuration: &Configuration,
-    Bootstrapped { cluster, disks, genesis }: Bootstrapped,
+    BootstrapInfo { cluster, disks, genesis }: BootstrapInfo,
 ) -> Option<Vec<DiskAction>> {
     let is_plain = genesis == configuration.genesis_hash();
     let nonce = if is_plain { DiskNonce(random) } else { bootstrap::join(*disks.first()?, random) };
@@ -267,11 +268,11 @@ fn blank(
 
 /// The state of a disk that has no space left.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Full {
+struct DiskFull {
     /// When the disk was first found full, with nothing created since.
     since: Time,
-    /// When to try again; `None` while a try is in progress.
-    again_at: Option<Time>,
+    /// When to retry; `None` while a retry is in progress.
+    retry_at: Option<Time>,
 }
 
 /// The journal of one node.
@@ -279,13 +280,13 @@ struct Full {
 pub struct Journal {
     options: JournalOptions,
     identity: IdentityFile,
-    stage: Stage,
+    stage: WriterStage,
     /// Number of the last disk operation in this incarnation.
     ops: u64,
 
     /// For the fresh segment: its first records, the position in the old segment from which it takes over, and the
     /// number of records in the segment before that.
-    copies: Vec<Item>,
+    copies: Vec<StoredRecord>,
     cut: u32,
     before: Option<u32>,
 
@@ -294,12 +295,12 @@ pub struct Journal {
     creation: Option<Creation>,
     prepared: Option<Segment>,
     /// Set while the disk is full.
-    full: Option<Full>,
-    /// The driver has said that nothing can be written.
+    full: Option<DiskFull>,
+    /// Whether the driver has reported that nothing can be written.
     blocked: bool,
 
     /// Records that are in no round yet. Callers bound them by checking [`Journal::is_behind`].
-    staged: Vec<Item>,
+    staged: Vec<StoredRecord>,
     staged_bytes: usize,
     round: Option<Round>,
     snapshots: Snapshots,
@@ -312,8 +313,8 @@ pub struct Journal {
     /// The identity change that has to be durable before any further record.
     mark: Option<u64>,
 
-    /// Numbers of the last record: handed in; needing a sync soon; in a round; durable; sealed.
-    handed: u64,
+    /// Numbers of the last record: appended; needing a sync soon; in a round; durable; sealed.
+    appended: u64,
     urgent: u64,
     rounds_begun: u64,
     synced: u64,
@@ -361,14 +362,14 @@ impl Journal {
             return Err(JournalError::IdentityOutdated);
         }
         recovered.snapshot = named.filter(|seal| snapshot::read_snapshot(disk, seal, restore));
-        let counts = |file: &FileId| match file {
+        let is_in_use = |file: &FileId| match file {
             FileId::Identity => true,
             FileId::Segment(segment) => *segment >= oldest,
             FileId::Snapshot(index) => named.is_some_and(|seal| seal.index.0 == *index),
         };
         let snapshots = Snapshots {
             current: recovered.snapshot,
-            doomed: files.iter().map(|(file, _)| *file).filter(|file| !counts(file)).collect(),
+            to_remove: files.iter().map(|(file, _)| *file).filter(|file| !is_in_use(file)).collect(),
             segments: tail.segments,
             loss: if recovered.loss { Loss::Open } else { Loss::None },
             ..Snapshots::default()
@@ -377,12 +378,12 @@ impl Journal {
         if !recovered.loss {
             // Do not copy repaired losses: the record of their repair does not cover copies made after it, so they
             // would count as new losses.
-            copies.retain(|item| *item != Item::Loss);
+            copies.retain(|item| *item != StoredRecord::Loss);
         }
         let journal = Journal {
             options,
             identity,
-            stage: Stage::Closed,
+            stage: WriterStage::Closed,
             ops: 0,
             copies,
             cut: tail.cut,
@@ -401,7 +402,7 @@ impl Journal {
             unsealed_since: Time(0),
             lazy_since: None,
             mark: None,
-            handed: 0,
+            appended: 0,
             urgent: 0,
             rounds_begun: 0,
             synced: 0,
@@ -412,14 +413,14 @@ impl Journal {
 
     /// Whether the opening is complete: the fresh segment and the new incarnation are durable.
     pub fn ready(&self) -> bool {
-        if self.forgets() {
+        if self.is_volatile() {
             return true;
         }
         // The first update of the identity names the fresh segment, and starts only when that is complete.
         self.identity.is_durable(1)
     }
 
-    /// The identity as it binds in memory. Its promise may not be durable yet.
+    /// The identity in memory, which the node must obey. Its promise may not be durable yet.
     pub fn identity(&self) -> &Identity {
         &self.identity.stored.identity
     }
@@ -441,8 +442,8 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory, so that programs below this [level](crate::level) refuse it. Records handed in from now on are written
-    /// when that is durable. Called before anything that these programs could not read.
+    /// Marks the directory, so that versions below this [level](crate::level) refuse it. Later records are written once
+    /// the mark is durable. Called before writing anything that those versions cannot read.
     pub fn mark(&mut self, level: u32) {
         if level > self.identity.stored.level {
             self.identity.stored.level = level;
@@ -450,7 +451,7 @@ impl Journal {
         }
     }
 
-    /// The lowest level of programs that can open the directory.
+    /// The lowest level that a program needs to open the directory.
     pub fn level(&self) -> u32 {
         self.identity.stored.level
     }
@@ -467,33 +468,33 @@ impl Journal {
     }
 
     /// Records the bootstrap of the cluster.
-    pub fn found(&mut self, cluster: ClusterId, nonces: Vec<DiskNonce>) {
+    pub fn record_bootstrap(&mut self, cluster: ClusterId, nonces: Vec<DiskNonce>) {
         self.identity.stored.identity.bootstrapped = Some((cluster, nonces));
         self.identity.changed();
     }
 
     pub fn append(&mut self, record: Record) {
-        if self.forgets() {
+        if self.is_volatile() {
             return;
         }
         if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
             self.mark(batch.level());
         }
         if record == Record::Whole && self.snapshots.loss == Loss::Open {
-            self.snapshots.loss = Loss::Over(self.handed + 1);
+            self.snapshots.loss = Loss::Repaired(self.appended + 1);
         }
         if let Record::CommitIndex { index } = record {
             // Nothing waits for a commit index record, and the last of several in a row replaces the others.
-            if let Some(Item::Record(Record::CommitIndex { index: last })) = self.staged.last_mut() {
+            if let Some(StoredRecord::Record(Record::CommitIndex { index: last })) = self.staged.last_mut() {
                 *last = index.max(*last);
                 return;
             }
-            self.handed += 1;
+            self.appended += 1;
         } else {
-            self.handed += 1;
-            self.urgent = self.handed;
+            self.appended += 1;
+            self.urgent = self.appended;
         }
-        let item = Item::Record(record);
+        let item = StoredRecord::Record(record);
         self.staged_bytes += item.footprint() as usize;
         self.staged.push(item);
     }
@@ -501,17 +502,17 @@ impl Journal {
     /// Appends a commit index that something waits for: a ticket taken after this call covers it.
     pub fn append_commit_index(&mut self, index: Index) {
         self.append(Record::CommitIndex { index });
-        self.urgent = self.handed;
+        self.urgent = self.appended;
     }
 
     /// Like [`Journal::append`], but builds the record only if the journal keeps any.
     pub fn append_with(&mut self, record: impl FnOnce() -> Record) {
-        if !self.forgets() {
+        if !self.is_volatile() {
             self.append(record());
         }
     }
 
-    /// A ticket for everything handed in so far.
+    /// A ticket for everything appended so far.
     pub fn ticket(&self) -> Ticket {
         Ticket { records: self.urgent, identity: self.identity.newest_change() }
     }
@@ -523,12 +524,12 @@ impl Journal {
             Seal::Lazy => self.synced,
             Seal::Eager => self.sealed,
         };
-        self.forgets() || self.ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
+        self.is_volatile() || self.ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
     }
 
     /// Starts the next group commit, at the end of the driver's loop iteration.
     pub fn flush(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self.forgets() {
+        if self.is_volatile() {
             return;
         }
         self.proceed(now, out);
@@ -542,7 +543,7 @@ impl Journal {
 
     /// Whether [`Journal::flush`] has something to do now.
     pub fn wants_flush(&self) -> bool {
-        self.stage == Stage::Closed && !self.forgets()
+        self.stage == WriterStage::Closed && !self.is_volatile()
             || self.may_write_identity() && self.identity.wants_update()
             || self.wants_round()
             || self.is_lazy() && self.lazy_since.is_none()
@@ -550,7 +551,7 @@ impl Journal {
 
     /// From now on writes slots without delay, because the node is shutting down. With its slot, a record that is
     /// damaged later can be identified.
-    pub fn seal_at_once(&mut self) {
+    pub fn seal_eagerly(&mut self) {
         self.options.seal = Seal::Eager;
     }
 
@@ -564,15 +565,15 @@ impl Journal {
     /// Returns whether `op` belongs to the journal, or the fault that must stop the node.
     pub fn complete(&mut self, now: Time, op: OpId, result: DiskResult, out: &mut Vec<Output>) -> Result<bool, Fault> {
         let Some(file) = self.awaited(op) else { return Ok(false) };
-        if self.snapshots.was_read(op, &result) {
+        if self.snapshots.complete_read(op, &result) {
             return Ok(true);
         }
         if let DiskResult::Failed(error) = result {
-            if error == DiskError::Full && self.does_without(op) {
-                self.snapshots.give_back();
+            if error == DiskError::Full && self.abandon_creation(op) {
+                self.snapshots.release_spares();
                 out.push(Output::Note(Note::DiskFull { file }));
                 let since = self.full.map_or(now, |full| full.since);
-                self.full = Some(Full { since, again_at: Some(now + ROOM_PAUSE) });
+                self.full = Some(DiskFull { since, retry_at: Some(now + DISK_FULL_RETRY_INTERVAL) });
                 self.proceed(now, out);
                 return Ok(true);
             }
@@ -586,33 +587,33 @@ impl Journal {
         } else if self.round.as_ref().is_some_and(|round| round.op == op) {
             self.round_done(now);
         } else {
-            self.snapshots.was_done(op);
+            self.snapshots.complete_op(op);
         }
         self.proceed(now, out);
         Ok(true)
     }
 
-    /// Gives up the file that a failed operation was creating, if nothing relies on it yet.
-    fn does_without(&mut self, op: OpId) -> bool {
+    /// Abandons the file that a failed operation was creating, if nothing relies on it yet.
+    fn abandon_creation(&mut self, op: OpId) -> bool {
         if let Some(successor) = self.creation.take_if(|creation| creation.op == op) {
-            self.snapshots.doomed.extend(successor.old.map(FileId::Segment));
+            self.snapshots.to_remove.extend(successor.old.map(FileId::Segment));
             return true;
         }
         self.snapshots.lose_draft(op)
     }
 
-    /// When to call [`Journal::wake`]: to write slots and commit index records after the idle time, or to try a full
-    /// disk again.
+    /// When to call [`Journal::wake`]: to write slots and commit index records after the idle time, or to retry on a
+    /// full disk.
     pub fn deadline(&self) -> Option<Time> {
-        let again = self.full.and_then(|full| full.again_at);
+        let again = self.full.and_then(|full| full.retry_at);
         Time::earlier(self.seal_due(), again)
     }
 
-    /// Writes slots and commit index records that are due, and tries a full disk again.
+    /// Writes slots and commit index records that are due, and retries on a full disk.
     pub fn wake(&mut self, now: Time, out: &mut Vec<Output>) {
-        if let Some(full) = self.full.as_mut().filter(|full| full.again_at.is_some_and(|at| at <= now)) {
-            full.again_at = None;
-            self.snapshots.rests = false;
+        if let Some(full) = self.full.as_mut().filter(|full| full.retry_at.is_some_and(|at| at <= now)) {
+            full.retry_at = None;
+            self.snapshots.removals_paused = false;
             self.proceed(now, out);
         }
         if self.seal_due().is_some_and(|due| due <= now) {
@@ -624,19 +625,19 @@ impl Journal {
         self.lazy_since.filter(|_| self.is_lazy()).map(|since| since + self.options.seal_idle)
     }
 
-    /// Whether files may be created: the disk is not known to be full, or it is time for another try.
-    fn may_make(&self) -> bool {
-        self.full.is_none_or(|full| full.again_at.is_none())
+    /// Whether files may be created: the disk is not known to be full, or it is time for a retry.
+    fn may_create(&self) -> bool {
+        self.full.is_none_or(|full| full.retry_at.is_none())
     }
 
-    /// Records the driver's report that the disk takes no writes, or takes them again.
-    pub fn block(&mut self, blocked: bool) {
+    /// Records the driver's report that the disk has become unwritable, or writable again.
+    pub fn set_blocked(&mut self, blocked: bool) {
         self.blocked = blocked;
     }
 
-    /// Whether records handed in now cannot become durable until the driver says otherwise.
+    /// Whether new records cannot become durable until the driver unblocks the disk.
     pub fn is_blocked(&self) -> bool {
-        self.blocked && !self.forgets()
+        self.blocked && !self.is_volatile()
     }
 
     /// Since when the disk has been full.
@@ -646,12 +647,12 @@ impl Journal {
 
     /// Since when the oldest disk operation that something waits for has been in progress.
     pub fn waiting_since(&self) -> Option<Time> {
-        // Repeated tries on a full disk are no progress.
-        let making = self.full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
-        let creation = making.and_then(|making| match self.stage {
-            Stage::Running | Stage::Naming { .. } => None,
-            Stage::Rolling { since } => Some(making.max(since)),
-            Stage::Closed | Stage::Creating | Stage::Copying => Some(making),
+        // Retries on a full disk do not count as progress.
+        let creating_since = self.full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
+        let creation = creating_since.and_then(|creating_since| match self.stage {
+            WriterStage::Running | WriterStage::Naming { .. } => None,
+            WriterStage::Rolling { since } => Some(creating_since.max(since)),
+            WriterStage::Closed | WriterStage::Creating | WriterStage::Copying => Some(creating_since),
         });
         let round = self.round.as_ref().map(|round| round.since);
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
@@ -664,26 +665,27 @@ impl Journal {
         TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
     }
 
-    /// Whether too many bytes wait for the disk. Callers must then not hand in records that they can get again later.
+    /// Whether too many bytes wait for the disk. This is backpressure: callers must then not append records that they
+    /// can fetch again later.
     pub fn is_behind(&self) -> bool {
         self.backlog() > BACKLOG_MAX
     }
 
-    /// Bytes handed in and not durable yet.
+    /// Bytes appended and not durable yet.
     pub fn backlog(&self) -> usize {
         let unsealed = if self.options.seal == Seal::Eager { self.unsealed_bytes } else { 0 };
         self.staged_bytes + self.round_bytes() + unsealed
     }
 
     /// Whether persistence is off: nothing is ever written, and everything counts as durable.
-    fn forgets(&self) -> bool {
+    fn is_volatile(&self) -> bool {
         self.options.persistence == Persistence::None
     }
 
     /// Whether slots or commit index records wait, and no round is in progress that would write them.
     fn is_lazy(&self) -> bool {
         let waits = !(self.unsealed.is_empty() && self.staged.is_empty());
-        waits && self.stage == Stage::Running && self.round.is_none() && !self.awaits_mark()
+        waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()
     }
 
     /// The file of an operation in progress.

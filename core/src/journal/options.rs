@@ -41,7 +41,7 @@ pub enum Seal {
 
 impl JournalOptions {
     /// How long id slots wait while group commits continue. That is longer than without them, because a later group
-    /// commit also proves that the earlier ones were durable, and because writing in two places slows a disk down.
+    /// commit also proves that the earlier ones were durable, and because writing at two offsets slows a disk down.
     pub(crate) fn seal_busy(&self) -> Span {
         self.seal_idle.times(4)
     }

@@ -59,9 +59,9 @@ pub enum Record {
     Whole,
 }
 
-/// A record as written: those of the replica, and the journal's own about lost ones.
+/// A record on disk: a record of the replica, or the journal's marker for a lost one.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Item {
+pub(super) enum StoredRecord {
     Record(Record),
     /// An acceptance or a committed batch whose payload is lost.
     Unknown {
@@ -72,23 +72,27 @@ pub(super) enum Item {
     Loss,
 }
 
-impl Item {
+impl StoredRecord {
     /// The bytes after the header.
     pub(super) fn payload(&self) -> Option<&Bytes> {
         match self {
-            Item::Record(Record::Accepted { batch, .. } | Record::Committed { batch, .. }) => Some(batch.bytes()),
-            Item::Record(Record::CommitIndex { .. } | Record::Whole) | Item::Unknown { .. } | Item::Loss => None,
+            StoredRecord::Record(Record::Accepted { batch, .. } | Record::Committed { batch, .. }) => {
+                Some(batch.bytes())
+            }
+            StoredRecord::Record(Record::CommitIndex { .. } | Record::Whole)
+            | StoredRecord::Unknown { .. }
+            | StoredRecord::Loss => None,
         }
     }
 
     /// The index of the record, if its kind has one.
     pub(super) fn index(&self) -> Option<Index> {
         match self {
-            Item::Record(
+            StoredRecord::Record(
                 Record::Accepted { index, .. } | Record::Committed { index, .. } | Record::CommitIndex { index },
             )
-            | Item::Unknown { index, .. } => Some(*index),
-            Item::Record(Record::Whole) | Item::Loss => None,
+            | StoredRecord::Unknown { index, .. } => Some(*index),
+            StoredRecord::Record(Record::Whole) | StoredRecord::Loss => None,
         }
     }
 
@@ -143,30 +147,30 @@ pub(super) struct Header {
 
 impl Header {
     /// Fills in the fields that describe `item`. The caller sets the position.
-    pub(super) fn describe(mut self, item: &Item) -> Self {
+    pub(super) fn describe(mut self, item: &StoredRecord) -> Self {
         self.length =
             item.payload().map_or(0, |payload| u32::try_from(payload.len()).expect("batches are below 4 GiB"));
         (self.view, self.index, self.digest, self.committed) = (View::ZERO, Index::ZERO, Digest(0), false);
         self.kind = match item {
-            Item::Record(Record::Accepted { view, index, batch }) => {
+            StoredRecord::Record(Record::Accepted { view, index, batch }) => {
                 (self.view, self.index, self.digest) = (*view, *index, batch.digest());
                 Kind::Accepted
             }
-            Item::Record(Record::Committed { index, batch }) => {
+            StoredRecord::Record(Record::Committed { index, batch }) => {
                 (self.index, self.digest) = (*index, batch.digest());
                 Kind::Committed
             }
-            Item::Record(Record::CommitIndex { index }) => {
+            StoredRecord::Record(Record::CommitIndex { index }) => {
                 self.index = *index;
                 Kind::CommitIndex
             }
-            Item::Unknown { index, unknown } => {
+            StoredRecord::Unknown { index, unknown } => {
                 (self.view, self.index, self.digest) = (unknown.view, *index, unknown.digest);
                 self.committed = unknown.committed;
                 Kind::Unknown
             }
-            Item::Loss => Kind::Loss,
-            Item::Record(Record::Whole) => Kind::Whole,
+            StoredRecord::Loss => Kind::Loss,
+            StoredRecord::Record(Record::Whole) => Kind::Whole,
         };
         self
     }
@@ -223,11 +227,11 @@ impl Header {
         };
         let rounded = header.round_first <= header.ordinal && header.ordinal <= header.round_last;
         let sized = header.kind.has_payload() || header.length == 0;
-        (rounded && sized && header.names_a_place()).then_some(header)
+        (rounded && sized && header.has_valid_index()).then_some(header)
     }
 
-    /// Whether the index is one that a log can have.
-    fn names_a_place(&self) -> bool {
+    /// Whether the index is in the valid range.
+    fn has_valid_index(&self) -> bool {
         match self.kind {
             Kind::Accepted | Kind::Committed | Kind::Unknown => (1..u64::MAX).contains(&self.index.0),
             Kind::CommitIndex => self.index.0 < u64::MAX,
@@ -242,34 +246,34 @@ impl Header {
 
     /// Whether `payload` belongs to this header.
     pub(super) fn fits(&self, payload: &[u8]) -> bool {
-        !self.kind.has_payload() || Batch::is_named(payload, self.digest)
+        !self.kind.has_payload() || Batch::matches_digest(payload, self.digest)
     }
 
     /// The record, if `payload` belongs to this header.
-    pub(super) fn item(&self, payload: Bytes) -> Option<Item> {
+    pub(super) fn item(&self, payload: Bytes) -> Option<StoredRecord> {
         if !self.kind.has_payload() {
             return Some(self.named());
         }
         let batch = Batch::decode(payload).ok().filter(|batch| batch.digest() == self.digest)?;
         Some(match self.kind {
-            Kind::Accepted => Item::Record(Record::Accepted { view: self.view, index: self.index, batch }),
-            _ => Item::Record(Record::Committed { index: self.index, batch }),
+            Kind::Accepted => StoredRecord::Record(Record::Accepted { view: self.view, index: self.index, batch }),
+            _ => StoredRecord::Record(Record::Committed { index: self.index, batch }),
         })
     }
 
     /// The record without its payload. Only batches have a payload, so records of other kinds are complete.
-    pub(super) fn named(&self) -> Item {
-        let unknown = |committed| Item::Unknown {
+    pub(super) fn named(&self) -> StoredRecord {
+        let unknown = |committed| StoredRecord::Unknown {
             index: self.index,
             unknown: Unknown { view: self.view, digest: self.digest, committed },
         };
         match self.kind {
             Kind::Accepted => unknown(false),
             Kind::Committed => unknown(true),
-            Kind::CommitIndex => Item::Record(Record::CommitIndex { index: self.index }),
+            Kind::CommitIndex => StoredRecord::Record(Record::CommitIndex { index: self.index }),
             Kind::Unknown => unknown(self.committed),
-            Kind::Loss => Item::Loss,
-            Kind::Whole => Item::Record(Record::Whole),
+            Kind::Loss => StoredRecord::Loss,
+            Kind::Whole => StoredRecord::Record(Record::Whole),
         }
     }
 }

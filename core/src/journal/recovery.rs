@@ -10,7 +10,7 @@ use super::{
     block::{BLOCK, Block},
     fold::Fold,
     image::Image,
-    record::{HEADER, Header, Item, RECORD_MAGIC, SLOT, Slot},
+    record::{HEADER, Header, RECORD_MAGIC, SLOT, Slot, StoredRecord},
     segment::{HEADERS, SegmentHeader, TABLE, slot_offset},
 };
 use crate::{
@@ -21,18 +21,18 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 /// Condition of a record's header and payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Body {
+enum BodyState {
     /// Both are readable.
     Good,
     /// The header is readable, the payload is not.
-    Named,
+    HeaderOnly,
     /// The header is not readable, or was never written.
     Bad,
 }
 
 /// Condition of a record's id slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Seal {
+enum SlotState {
     Good,
     Blank,
     Unreadable,
@@ -52,16 +52,16 @@ enum Verdict {
 }
 
 /// The decision table. `later`: there is a trace of something written after this record's round was durable.
-fn verdict(body: Body, seal: Seal, later: bool) -> Verdict {
+fn verdict(body: BodyState, seal: SlotState, later: bool) -> Verdict {
     match (body, seal, later) {
-        (Body::Good, _, _) => Verdict::Keep,
-        (Body::Named | Body::Bad, Seal::Good, _) => Verdict::Unknown,
-        (Body::Named | Body::Bad, Seal::Blank, false) => Verdict::Torn,
-        (Body::Named, Seal::Blank, true) => Verdict::Unknown,
-        (Body::Bad, Seal::Blank, true) => Verdict::Loss,
+        (BodyState::Good, _, _) => Verdict::Keep,
+        (BodyState::HeaderOnly | BodyState::Bad, SlotState::Good, _) => Verdict::Unknown,
+        (BodyState::HeaderOnly | BodyState::Bad, SlotState::Blank, false) => Verdict::Torn,
+        (BodyState::HeaderOnly, SlotState::Blank, true) => Verdict::Unknown,
+        (BodyState::Bad, SlotState::Blank, true) => Verdict::Loss,
         // A slot is written only after its round is durable. Even an unreadable slot proves that.
-        (Body::Named, Seal::Unreadable, _) => Verdict::Unknown,
-        (Body::Bad, Seal::Unreadable, _) => Verdict::Loss,
+        (BodyState::HeaderOnly, SlotState::Unreadable, _) => Verdict::Unknown,
+        (BodyState::Bad, SlotState::Unreadable, _) => Verdict::Loss,
     }
 }
 
@@ -74,7 +74,7 @@ pub(super) struct Tail {
     /// Number of records in the segment before the newest, if that is readable.
     pub(super) before: Option<u32>,
     /// The records kept from `cut` on, in order.
-    pub(super) items: Vec<Item>,
+    pub(super) items: Vec<StoredRecord>,
     /// The highest promise in any header or slot.
     pub(super) promised: View,
     /// The segments read, each with the highest index in it.
@@ -106,13 +106,13 @@ pub(super) fn read_log(
             Some(this) => Some(read_segment(disk, &this, end, fold, &mut tail)),
             None if end == End::Exactly(0) => None,
             None => {
-                fold.take((segment, 0), Item::Loss);
-                tail.items.push(Item::Loss);
+                fold.take((segment, 0), StoredRecord::Loss);
+                tail.items.push(StoredRecord::Loss);
                 None
             }
         };
     }
-    tail.items.dedup_by(|item, before| *item == Item::Loss && *before == Item::Loss);
+    tail.items.dedup_by(|item, before| *item == StoredRecord::Loss && *before == StoredRecord::Loss);
     Ok(tail)
 }
 
@@ -137,7 +137,7 @@ struct OpenSegment {
     length: u64,
 }
 
-/// The number of records in a segment, as far as its successor tells.
+/// The number of records in a segment, according to its successor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
     /// Exactly this many. All of them were durable and sealed before the successor was used.
@@ -179,11 +179,11 @@ fn open_segment(
 fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after: Option<&OpenSegment>) -> End {
     let begin = |segment: &OpenSegment| segment.header.begin;
     let Some(next) = next else { return End::Sealed };
-    let told = match begin(next) {
+    let count = match begin(next) {
         Some(begin) => Some(begin.cut),
         None => records_before(disk, next).or_else(|| after.and_then(begin)?.before),
     };
-    told.map_or(End::Sealed, End::Exactly)
+    count.map_or(End::Sealed, End::Exactly)
 }
 
 /// The number of records in the previous segment, as stated by the first readable record or slot of this one.
@@ -203,7 +203,7 @@ fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: End, fold: &mu
     let records = reader.read(|ordinal, item| {
         highest = highest.max(item.index().unwrap_or(Index::ZERO));
         if this.header.begin.is_some_and(|begin| ordinal == begin.copies) {
-            fold.begin_life((segment, ordinal));
+            fold.begin_incarnation((segment, ordinal));
         }
         if end == End::Open {
             kept.push((ordinal, item.clone()));
@@ -211,7 +211,7 @@ fn read_segment(disk: &mut dyn ReadDisk, this: &OpenSegment, end: End, fold: &mu
         fold.take((segment, ordinal), item);
     });
     if let Some(begin) = this.header.begin {
-        fold.begin_life((segment, begin.copies));
+        fold.begin_incarnation((segment, begin.copies));
     }
     tail.cut = reader.last_seal;
     tail.items.extend(kept.into_iter().filter(|(ordinal, _)| *ordinal >= tail.cut).map(|(_, item)| item));
@@ -261,7 +261,7 @@ impl<'a> SegmentReader<'a> {
 
     /// Judges the records in order and passes each, or what remains of it, to `keep`. Returns the ordinal at which the
     /// log ends.
-    fn read(&mut self, mut keep: impl FnMut(u32, Item)) -> u32 {
+    fn read(&mut self, mut keep: impl FnMut(u32, StoredRecord)) -> u32 {
         let count = match self.end {
             End::Exactly(records) => records.min(self.header.records),
             End::Sealed | End::Open => self.header.records,
@@ -275,18 +275,18 @@ impl<'a> SegmentReader<'a> {
             let header = self.locate(ordinal, next, slot);
             let item = header.and_then(|header| self.whole(&header));
             let body = match (header, &item) {
-                (Some(_), Some(_)) => Body::Good,
-                (Some(_), None) => Body::Named,
-                (None, _) => Body::Bad,
+                (Some(_), Some(_)) => BodyState::Good,
+                (Some(_), None) => BodyState::HeaderOnly,
+                (None, _) => BodyState::Bad,
             };
             // Only a record without a slot needs this test, which may search the whole file.
-            let later = body != Body::Good && slot == Slot::Blank && self.was_durable(ordinal);
+            let later = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
             let known = header.or(slot.header());
-            match (verdict(body, Seal::of(slot), later), item, known) {
+            match (verdict(body, SlotState::of(slot), later), item, known) {
                 (Verdict::Keep, Some(item), _) => keep(ordinal, item),
                 (Verdict::Unknown, _, Some(known)) => keep(ordinal, known.named()),
                 (Verdict::Torn, ..) => return ordinal,
-                _ => keep(ordinal, Item::Loss),
+                _ => keep(ordinal, StoredRecord::Loss),
             }
             next = known.map(|known| known.end());
             self.reached = self.reached.max(next.unwrap_or(0));
@@ -317,7 +317,7 @@ impl<'a> SegmentReader<'a> {
         }
         match Slot::decode(&self.buffer) {
             Slot::Good(header) if self.is_left_over(&header) => Slot::Blank,
-            Slot::Good(header) if !self.stands_here(&header) || header.ordinal != ordinal => Slot::Unreadable,
+            Slot::Good(header) if !self.belongs_to_segment(&header) || header.ordinal != ordinal => Slot::Unreadable,
             slot => slot,
         }
     }
@@ -325,9 +325,9 @@ impl<'a> SegmentReader<'a> {
     /// Finds the header of a record: where the previous record ends, where the slot says, or by a search.
     fn locate(&mut self, ordinal: u32, next: Option<u64>, slot: Slot) -> Option<Header> {
         let by_slot = slot.header().map(|header| header.offset);
-        let places = [next, by_slot.filter(|_| by_slot != next)];
-        let near = places.into_iter().flatten().find_map(|offset| self.header_at(offset, ordinal));
-        if near.is_some() || places != [None, None] {
+        let offsets = [next, by_slot.filter(|_| by_slot != next)];
+        let near = offsets.into_iter().flatten().find_map(|offset| self.header_at(offset, ordinal));
+        if near.is_some() || offsets != [None, None] {
             return near;
         }
         self.search().get(&ordinal).copied()
@@ -344,7 +344,7 @@ impl<'a> SegmentReader<'a> {
             return None;
         }
         let header = Header::decode(RECORD_MAGIC, &self.buffer)?;
-        (self.stands_here(&header) && header.offset == offset).then_some(header)
+        (self.belongs_to_segment(&header) && header.offset == offset).then_some(header)
     }
 
     /// Whether this is content of an earlier segment in a reused file: nothing has been written here since.
@@ -352,12 +352,12 @@ impl<'a> SegmentReader<'a> {
         header.nonce == self.header.nonce && header.segment < self.header.segment
     }
 
-    fn stands_here(&self, header: &Header) -> bool {
+    fn belongs_to_segment(&self, header: &Header) -> bool {
         header.nonce == self.header.nonce && header.segment == self.header.segment
     }
 
     /// The record, if its payload is readable and matches.
-    fn whole(&mut self, header: &Header) -> Option<Item> {
+    fn whole(&mut self, header: &Header) -> Option<StoredRecord> {
         let mut payload = Vec::new();
         let readable = self.image.read(header.offset + HEADER as u64, u64::from(header.length), &mut payload);
         if readable { header.item(payload.into()) } else { None }
@@ -399,12 +399,12 @@ impl<'a> SegmentReader<'a> {
     }
 }
 
-impl Seal {
-    fn of(slot: Slot) -> Seal {
+impl SlotState {
+    fn of(slot: Slot) -> SlotState {
         match slot {
-            Slot::Good(_) => Seal::Good,
-            Slot::Blank => Seal::Blank,
-            Slot::Unreadable => Seal::Unreadable,
+            Slot::Good(_) => SlotState::Good,
+            Slot::Blank => SlotState::Blank,
+            Slot::Unreadable => SlotState::Unreadable,
         }
     }
 }

@@ -1,13 +1,13 @@
 //! The seal of a disk: a promise that its member never votes again.
 //!
-//! A cluster that has lost its quorum for good is rebuilt from the disks that are left ([`crate::recover`]). If their
-//! members could vote afterwards, the old cluster might go on beside the new one. So the identity file is replaced by a
-//! sealed one, with which no version of Ios starts:
+//! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If their
+//! members could vote afterwards, the old cluster might keep running beside the new one. So the identity file is
+//! replaced by a sealed one, with which no version of Ios starts:
 //!
 //! ```text
 //! the six slots of the identity, each with another magic number      a block with the time of the last write
 //! ```
-//! One operation replaces the file, so a disk is sealed or not. Nothing takes a seal away.
+//! One operation replaces the file, so sealing is atomic. A seal is permanent.
 
 use super::{
     JournalError,
@@ -29,7 +29,7 @@ pub fn seal(disk: &mut dyn ReadDisk, written: Option<u64>) -> Result<Option<Disk
     if is_sealed(&image) {
         return Ok(None);
     }
-    // An old copy has forgotten votes, so it is no witness.
+    // An old copy lacks later votes, so recovery must not use it.
     if choose(&image)?.stored.identity.incarnation == Incarnation::LAST {
         return Err(JournalError::Retired);
     }
@@ -75,7 +75,7 @@ impl<'d> Unsealed<'d> {
         self.identity.is_some()
     }
 
-    /// When the disk was last written, in nanoseconds since 1970, if its seal can tell.
+    /// When the disk was last written, in nanoseconds since 1970, if its seal records that.
     pub fn written(&self) -> Option<u64> {
         self.written
     }

@@ -76,7 +76,7 @@ struct Header {
 pub(super) struct Draft {
     /// The seal for the blocks written so far.
     seal: SnapshotSeal,
-    /// Number of blocks handed in.
+    /// Number of blocks submitted.
     blocks: u64,
     /// The write in progress.
     op: Option<OpId>,
@@ -127,14 +127,14 @@ pub(super) struct Snapshots {
     pub(super) draft: Option<Draft>,
     /// A snapshot that has become valid, until the caller has taken it.
     pub(super) sealed: Option<SnapshotSeal>,
-    /// Whether a draft was given up because the disk is full, until the caller has taken note.
+    /// Whether a draft was given up because the disk is full, until the caller has seen that.
     pub(super) lost_draft: bool,
-    /// Whether removals pause, because one failed on a full disk. They resume with the next try to create a file.
-    pub(super) rests: bool,
+    /// Whether removals pause, because one failed on a full disk. They resume with the next attempt to create a file.
+    pub(super) removals_paused: bool,
     /// Operations in progress on files that are no longer needed.
-    pub(super) strays: Vec<(OpId, FileId)>,
+    pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
-    pub(super) doomed: VecDeque<FileId>,
+    pub(super) to_remove: VecDeque<FileId>,
     /// Block reads in progress.
     pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
     /// Block reads that have ended.
@@ -143,8 +143,8 @@ pub(super) struct Snapshots {
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// All segments in use except the current one, ascending, each with the highest index in it.
     pub(super) segments: Vec<(u64, Index)>,
-    /// Those filled by this incarnation whose file can be reused, ascending.
-    pub(super) usual: VecDeque<u64>,
+    /// The segments filled by this incarnation whose files can be reused, ascending.
+    pub(super) reusable: VecDeque<u64>,
     /// Obsolete segments whose files will become the next segments.
     pub(super) spares: VecDeque<u64>,
     /// Whether the log has lost records that are not repaired yet.
@@ -160,23 +160,23 @@ pub(super) enum Loss {
     /// Not repaired yet.
     Open,
     /// Repaired. The record with this number says so.
-    Over(u64),
+    Repaired(u64),
 }
 
 impl Snapshots {
     /// The file of operation `op`, if it belongs to a snapshot or an obsolete file.
     pub(super) fn awaited(&self, op: OpId) -> Option<FileId> {
         let draft = self.draft.as_ref().filter(|draft| draft.op == Some(op));
-        let stray = self.strays.iter().find(|(stray, _)| *stray == op);
+        let obsolete_op = self.obsolete_ops.iter().find(|(obsolete_op, _)| *obsolete_op == op);
         let read = self.reads.iter().find(|(read, _, _)| *read == op);
         let draft = draft.map(|draft| file_of(&draft.seal));
-        draft.or(stray.map(|(_, file)| *file)).or(read.map(|(_, seal, _)| file_of(seal)))
+        draft.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, seal, _)| file_of(seal)))
     }
 
     /// Handles a completed block read. A failed read never stops the node.
-    pub(super) fn was_read(&mut self, op: OpId, result: &DiskResult) -> bool {
-        let Some(place) = self.reads.iter().position(|(read, _, _)| *read == op) else { return false };
-        let (_, seal, number) = self.reads.swap_remove(place);
+    pub(super) fn complete_read(&mut self, op: OpId, result: &DiskResult) -> bool {
+        let Some(position) = self.reads.iter().position(|(read, _, _)| *read == op) else { return false };
+        let (_, seal, number) = self.reads.swap_remove(position);
         let errors = self.read_errors.remove(&(seal.index, number)).unwrap_or(0) + 1;
         let read = match result {
             DiskResult::Read(bytes) => unframe(&seal, number, bytes).map_or(BlockRead::Damaged, BlockRead::Done),
@@ -190,48 +190,50 @@ impl Snapshots {
         true
     }
 
-    /// Handles an operation that failed because the disk is full. Gives up the snapshot that `op` was writing, or
+    /// Handles an operation that failed because the disk is full. Abandons the snapshot that `op` was writing, or
     /// retries a removal later. Returns whether `op` was one of these.
     pub(super) fn lose_draft(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
-            self.doomed.push_back(file_of(&draft.seal));
+            self.to_remove.push_back(file_of(&draft.seal));
             self.lost_draft = true;
             return true;
         }
-        let Some(place) = self.strays.iter().position(|(stray, _)| *stray == op) else { return false };
-        let (_, file) = self.strays.remove(place);
-        if !self.doomed.contains(&file) {
+        let Some(position) = self.obsolete_ops.iter().position(|(obsolete_op, _)| *obsolete_op == op) else {
+            return false;
+        };
+        let (_, file) = self.obsolete_ops.remove(position);
+        if !self.to_remove.contains(&file) {
             // The removal itself failed: some file systems need space even for that.
-            self.doomed.push_back(file);
-            self.rests = true;
+            self.to_remove.push_back(file);
+            self.removals_paused = true;
         }
         true
     }
 
     /// Handles the completion of any other operation.
-    pub(super) fn was_done(&mut self, op: OpId) {
-        self.strays.retain(|(stray, _)| *stray != op);
+    pub(super) fn complete_op(&mut self, op: OpId) {
+        self.obsolete_ops.retain(|(obsolete_op, _)| *obsolete_op != op);
         if let Some(draft) = self.draft.as_mut().filter(|draft| draft.op == Some(op)) {
             draft.op = None;
         }
     }
 
     /// Drops segments that are no longer needed. Some files are kept for reuse.
-    fn let_go(&mut self, segments: Vec<u64>) {
+    fn release_segments(&mut self, segments: Vec<u64>) {
         for segment in segments {
-            let usual = self.usual.pop_front_if(|usual| *usual == segment).is_some();
-            if usual && self.spares.len() < SPARES_MAX {
+            let reusable = self.reusable.pop_front_if(|reusable| *reusable == segment).is_some();
+            if reusable && self.spares.len() < SPARES_MAX {
                 self.spares.push_back(segment);
             } else {
-                self.doomed.push_back(FileId::Segment(segment));
+                self.to_remove.push_back(FileId::Segment(segment));
             }
         }
     }
 
     /// Releases space on a full disk: one file is kept for reuse, the others are removed.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn release_spares(&mut self) {
         let others = self.spares.split_off(self.spares.len().min(1));
-        self.doomed.extend(others.into_iter().map(FileId::Segment));
+        self.to_remove.extend(others.into_iter().map(FileId::Segment));
     }
 
     /// The oldest segment with a record above `index`.
@@ -246,7 +248,7 @@ impl Journal {
 
     /// Whether snapshots can be written now.
     pub fn keeps_snapshots(&self) -> bool {
-        !self.forgets() && self.ready() && self.may_make()
+        !self.is_volatile() && self.ready() && self.may_create()
     }
 
     /// Whether a snapshot was given up because the disk is full. Reports each case once.
@@ -275,7 +277,7 @@ impl Journal {
         let op = self.next_op();
         let (draft, create) = Draft::begin(self.identity(), index, state_hash, block, Some(op));
         // The new file replaces a leftover of the same name.
-        self.snapshots.doomed.retain(|doomed| *doomed != create.file());
+        self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());
         out.push(Output::Disk { op, action: create });
         self.snapshots.draft = Some(draft);
     }
@@ -303,32 +305,32 @@ impl Journal {
     pub fn seal_snapshot(&mut self) {
         assert!(self.wants_block(), "a snapshot is sealed when all of it is durable");
         let current = self.current_segment();
-        let losses_are_over = match self.snapshots.loss {
+        let losses_are_repaired = match self.snapshots.loss {
             Loss::None => true,
             Loss::Open => false,
-            Loss::Over(record) => self.synced >= record,
+            Loss::Repaired(record) => self.synced >= record,
         };
         let draft = self.snapshots.draft.as_mut().expect("just seen");
         let seal = draft.seal;
         let before = self.identity.stored.snapshot.replace(seal);
         draft.replaces = before.map(|before| file_of(&before)).filter(|file| *file != file_of(&seal));
         draft.sealing = Some(self.identity.changed());
-        if losses_are_over {
+        if losses_are_repaired {
             let oldest = self.snapshots.oldest_above(seal.index, current);
             self.identity.stored.oldest = oldest.max(self.identity.stored.oldest);
         }
     }
 
-    /// Gives up the snapshot being written. It must not be in the process of being sealed.
+    /// Abandons the snapshot being written. It must not be in the process of being sealed.
     pub fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         let Some(draft) = self.snapshots.draft.take_if(|draft| draft.sealing.is_none()) else {
             assert!(self.snapshots.draft.is_none(), "a snapshot that is being sealed is not given up");
             return;
         };
         let file = file_of(&draft.seal);
-        self.snapshots.strays.extend(draft.op.map(|op| (op, file)));
-        self.snapshots.doomed.push_back(file);
-        self.remove_doomed(out);
+        self.snapshots.obsolete_ops.extend(draft.op.map(|op| (op, file)));
+        self.snapshots.to_remove.push_back(file);
+        self.remove_obsolete(out);
     }
 
     /// Whether a snapshot is being sealed.
@@ -346,34 +348,34 @@ impl Journal {
         let sealing = self.snapshots.draft.as_ref().and_then(|draft| draft.sealing);
         if sealing.is_some_and(|change| self.identity.is_durable(change)) {
             let draft = self.snapshots.draft.take().expect("just seen");
-            self.has_room();
+            self.clear_disk_full();
             self.snapshots.current = Some(draft.seal);
             self.snapshots.sealed = Some(draft.seal);
             self.snapshots.read_errors.clear();
             let oldest = self.identity.stored.oldest;
             let gone = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
             let segments: Vec<u64> = self.snapshots.segments.drain(..gone).map(|(segment, _)| segment).collect();
-            self.snapshots.let_go(segments);
-            self.snapshots.doomed.extend(draft.replaces);
+            self.snapshots.release_segments(segments);
+            self.snapshots.to_remove.extend(draft.replaces);
         }
-        self.remove_doomed(out);
+        self.remove_obsolete(out);
     }
 
     /// A file was created or sealed, so the disk is not full any more.
-    pub(super) fn has_room(&mut self) {
+    pub(super) fn clear_disk_full(&mut self) {
         self.full = None;
-        self.snapshots.rests = false;
+        self.snapshots.removals_paused = false;
     }
 
     /// Removes obsolete files, one at a time.
-    fn remove_doomed(&mut self, out: &mut Vec<Output>) {
-        if !self.ready() || !self.snapshots.strays.is_empty() || self.snapshots.rests {
+    fn remove_obsolete(&mut self, out: &mut Vec<Output>) {
+        if !self.ready() || !self.snapshots.obsolete_ops.is_empty() || self.snapshots.removals_paused {
             return;
         }
-        if let Some(file) = self.snapshots.doomed.pop_front() {
+        if let Some(file) = self.snapshots.to_remove.pop_front() {
             let op = self.next_op();
             out.push(Output::Disk { op, action: DiskAction::Remove { file } });
-            self.snapshots.strays.push((op, file));
+            self.snapshots.obsolete_ops.push((op, file));
         }
     }
 
@@ -399,7 +401,7 @@ impl Journal {
     }
 
     /// Marks a snapshot as damaged, so that it is no longer offered to peers.
-    pub fn distrust_snapshot(&mut self, seal: &SnapshotSeal) {
+    pub fn mark_snapshot_damaged(&mut self, seal: &SnapshotSeal) {
         self.snapshots.current.take_if(|current| current == seal);
     }
 }
@@ -458,7 +460,7 @@ mod tests {
         let mut snapshots = Snapshots::default();
         let mut read = |number, result: &DiskResult| {
             snapshots.reads.push((OpId(1), seal, number));
-            assert!(snapshots.was_read(OpId(1), result));
+            assert!(snapshots.complete_read(OpId(1), result));
             snapshots.read.pop_front().unwrap().2
         };
         let (error, first) = (DiskResult::Failed(DiskError::Io), DiskResult::Read(frame(&seal, 0, &[7; 64])));

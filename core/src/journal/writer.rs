@@ -2,7 +2,7 @@
 
 use super::{
     Journal,
-    record::{ALIGN, HEADER, Header, Item, Kind, RECORD_MAGIC, SLOT, SLOT_MAGIC, footprint},
+    record::{ALIGN, HEADER, Header, Kind, RECORD_MAGIC, SLOT, SLOT_MAGIC, StoredRecord, footprint},
     segment::{Begin, SegmentHeader, geometry, slot_offset},
 };
 use crate::{
@@ -25,7 +25,7 @@ const UNSEALED_MAX: usize = 128;
 /// Closed -> Creating -> Copying -> Naming -> Running -> Rolling -> Naming -> Running ...
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(super) enum WriterStage {
     /// The disk has been read, and nothing is written yet.
     Closed,
     /// The fresh segment of this incarnation is being created.
@@ -70,7 +70,7 @@ pub(super) struct Round {
     pub(super) op: OpId,
     pub(super) since: Time,
     segment: u64,
-    /// Number of handed-in records that it makes durable.
+    /// Number of appended records that it makes durable.
     records: u64,
     /// Number of records that are sealed once it is done.
     seals: u64,
@@ -134,40 +134,40 @@ impl Journal {
     /// Starts everything that can start, except rounds: these wait for the end of the driver's loop iteration.
     pub(super) fn proceed(&mut self, now: Time, out: &mut Vec<Output>) {
         match self.stage {
-            Stage::Closed => {
-                self.stage = Stage::Creating;
+            WriterStage::Closed => {
+                self.stage = WriterStage::Creating;
                 self.create_fresh(now, out);
             }
-            Stage::Creating => {
+            WriterStage::Creating => {
                 if let Some(fresh) = self.prepared.take() {
                     self.segment = Some(fresh);
-                    self.stage = Stage::Copying;
+                    self.stage = WriterStage::Copying;
                     self.write_copies(now, out);
-                } else if self.creation.is_none() && self.may_make() {
-                    // There was no room for it, and may be now.
+                } else if self.creation.is_none() && self.may_create() {
+                    // The disk was full, and may have space now.
                     self.create_fresh(now, out);
                 }
             }
-            Stage::Running => {
+            WriterStage::Running => {
                 let wanted = self.segment().is_half_full() && self.prepared.is_none();
-                if wanted && self.creation.is_none() && self.may_make() {
+                if wanted && self.creation.is_none() && self.may_create() {
                     self.create_successor(now, 0, out);
                 }
             }
-            Stage::Rolling { .. } => self.roll(now, out),
-            Stage::Copying | Stage::Naming { .. } => {}
+            WriterStage::Rolling { .. } => self.roll(now, out),
+            WriterStage::Copying | WriterStage::Naming { .. } => {}
         }
-        if self.stage == Stage::Copying && self.round.is_none() {
+        if self.stage == WriterStage::Copying && self.round.is_none() {
             self.name_segment();
         }
         if self.may_write_identity() && self.identity.wants_update() {
             let op = self.next_op();
             self.identity.start(now, op, out);
         }
-        if let Stage::Naming { change } = self.stage
+        if let WriterStage::Naming { change } = self.stage
             && self.identity.is_durable(change)
         {
-            self.stage = Stage::Running;
+            self.stage = WriterStage::Running;
         }
         self.proceed_with_snapshot(out);
     }
@@ -180,7 +180,7 @@ impl Journal {
     /// Whether the identity may be written. Before the fresh segment is complete, it would name the old segment for an
     /// incarnation that has none yet.
     pub(super) fn may_write_identity(&self) -> bool {
-        !matches!(self.stage, Stage::Closed | Stage::Creating | Stage::Copying)
+        !matches!(self.stage, WriterStage::Closed | WriterStage::Creating | WriterStage::Copying)
     }
 
     fn segment(&self) -> &Segment {
@@ -189,7 +189,7 @@ impl Journal {
 
     fn create_fresh(&mut self, now: Time, out: &mut Vec<Output>) {
         let copies = u32::try_from(self.copies.len()).expect("no more copies than a segment holds");
-        let bytes = self.copies.iter().map(Item::footprint).sum();
+        let bytes = self.copies.iter().map(StoredRecord::footprint).sum();
         let begin = Begin { cut: self.cut, before: self.before, copies };
         let header = self.header(self.identity.stored.newest + 1, copies, bytes, Some(begin));
         self.create(now, &header, None, out);
@@ -197,8 +197,8 @@ impl Journal {
 
     fn create_successor(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
         let header = self.header(self.segment().number + 1, 0, bytes, None);
-        let usual = self.is_usual(header.records, header.size);
-        let old = if usual { self.snapshots.spares.pop_front() } else { None };
+        let reusable = self.has_standard_size(header.records, header.size);
+        let old = if reusable { self.snapshots.spares.pop_front() } else { None };
         self.create(now, &header, old, out);
     }
 
@@ -218,7 +218,7 @@ impl Journal {
     }
 
     /// Whether a segment has the standard size, so that its file can be reused.
-    fn is_usual(&self, records: u32, size: u64) -> bool {
+    fn has_standard_size(&self, records: u32, size: u64) -> bool {
         (records, size) == geometry(&self.options, 0, 0)
     }
 
@@ -232,7 +232,7 @@ impl Journal {
     /// Handles the completed creation of a segment file.
     pub(super) fn created(&mut self) {
         self.prepared = self.creation.take().map(|creation| creation.segment);
-        self.has_room();
+        self.clear_disk_full();
     }
 
     /// Copies the recovered records with their slots, in one write. The segment is used only after this write and the
@@ -242,7 +242,7 @@ impl Journal {
         if copies.is_empty() {
             return;
         }
-        let headers = self.place(&copies);
+        let headers = self.assign_positions(&copies);
         let mut pieces = Pieces::with_room_for(headers.len(), &copies);
         pieces.slots(&headers);
         pieces.records(&headers, &copies);
@@ -254,15 +254,15 @@ impl Journal {
     /// Names the current segment as the newest in the next identity update.
     fn name_segment(&mut self) {
         self.identity.stored.newest = self.segment().number;
-        self.stage = Stage::Naming { change: self.identity.changed() };
+        self.stage = WriterStage::Naming { change: self.identity.changed() };
     }
 
     /// Continues the switch to the next segment: seals the current one, and creates the next if there is none or it is
     /// too small.
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
-        let bytes = self.staged.first().map_or(0, Item::footprint);
+        let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
         let fits = self.prepared.as_ref().is_some_and(|next| next.has_room(1, bytes));
-        if !fits && self.creation.is_none() && self.may_make() {
+        if !fits && self.creation.is_none() && self.may_create() {
             self.create_successor(now, bytes, out);
         }
         if self.round.is_none() && !self.unsealed.is_empty() {
@@ -271,8 +271,8 @@ impl Journal {
         if fits && self.round.is_none() {
             let Segment { number, next_ordinal: before, highest, records, size, .. } = *self.segment();
             self.snapshots.segments.push((number, highest));
-            if self.is_usual(records, size) {
-                self.snapshots.usual.push_back(number);
+            if self.has_standard_size(records, size) {
+                self.snapshots.reusable.push_back(number);
             }
             self.segment = self.prepared.take().map(|next| Segment { before, ..next });
             self.name_segment();
@@ -283,7 +283,7 @@ impl Journal {
     pub(super) fn wants_round(&self) -> bool {
         let seal_now = self.options.seal == Seal::Eager && !self.unsealed.is_empty();
         let wants = self.urgent > self.rounds_begun || seal_now;
-        wants && self.stage == Stage::Running && self.round.is_none() && !self.awaits_mark()
+        wants && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()
     }
 
     /// Starts a round with as many records as fit into the segment, or the switch to the next segment if none does.
@@ -297,7 +297,7 @@ impl Journal {
             fitting += 1;
         }
         if fitting == 0 && !self.staged.is_empty() {
-            self.stage = Stage::Rolling { since: now };
+            self.stage = WriterStage::Rolling { since: now };
             self.proceed(now, out);
         } else {
             self.start_round(now, fitting, out);
@@ -309,7 +309,7 @@ impl Journal {
         assert!(self.round.is_none(), "one round at a time");
         let mut staged = core::mem::take(&mut self.staged);
         let items = &staged[..count];
-        let headers = self.place(items);
+        let headers = self.assign_positions(items);
         let unsealed =
             if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
         let seals = if self.unsealed.is_empty() { self.synced } else { self.sealed };
@@ -329,13 +329,13 @@ impl Journal {
 
     /// Whether a round that starts now also writes the waiting slots. A round that no client waits for always does.
     fn wants_seal(&self, now: Time) -> bool {
-        let is_calm = self.urgent <= self.rounds_begun;
+        let has_no_waiter = self.urgent <= self.rounds_begun;
         let due = self.unsealed_since + self.options.seal_busy() <= now || self.unsealed.len() >= UNSEALED_MAX;
-        is_calm || due || self.options.seal == Seal::Eager
+        has_no_waiter || due || self.options.seal == Seal::Eager
     }
 
     /// Assigns the next positions in the current segment to `items`, and returns their headers.
-    fn place(&mut self, items: &[Item]) -> Vec<Header> {
+    fn assign_positions(&mut self, items: &[StoredRecord]) -> Vec<Header> {
         let identity = &self.identity.stored.identity;
         let segment = self.segment.as_mut().expect("records have a segment to go to");
         let first = segment.next_ordinal;
@@ -401,9 +401,9 @@ impl Journal {
 }
 
 impl Pieces {
-    fn with_room_for(slots: usize, items: &[Item]) -> Self {
+    fn with_room_for(slots: usize, items: &[StoredRecord]) -> Self {
         let gathered = |length| if length < BY_REFERENCE { length } else { 0 };
-        let payload = |item: &Item| item.payload().map_or(0, |payload| gathered(payload.len()));
+        let payload = |item: &StoredRecord| item.payload().map_or(0, |payload| gathered(payload.len()));
         let records: usize = items.iter().map(|item| HEADER + payload(item) + ALIGN as usize).sum();
         Self { buffer: Vec::with_capacity(slots * SLOT + records), pieces: Vec::new() }
     }
@@ -420,7 +420,7 @@ impl Pieces {
         self.pieces.push((slot_offset(first.ordinal), Piece::Buffered { from, to: self.buffer.len() }));
     }
 
-    fn records(&mut self, headers: &[Header], items: &[Item]) {
+    fn records(&mut self, headers: &[Header], items: &[StoredRecord]) {
         let Some(first) = headers.first() else { return };
         let mut from = self.buffer.len();
         let mut offset = first.offset;

@@ -73,7 +73,7 @@ pub enum Body<P = Bytes> {
         sequence: Sequence,
         /// The client has received all replies up to here, or does not need them.
         acked: Sequence,
-        /// For how long the client still waits. A node refuses a write that it cannot execute in that time.
+        /// The client's remaining timeout. A node refuses a write that it cannot execute in that time.
         timeout: Span,
         payload: P,
     },
@@ -82,7 +82,7 @@ pub enum Body<P = Bytes> {
         payload: P,
     },
     /// Asks whether the node still works on a request that was sent on this connection. A client sends this instead of
-    /// the request again. The response is [`ClientResponse::Progress`].
+    /// a retry. The response is [`ClientResponse::Progress`].
     Inquire {
         request: RequestKey,
     },
@@ -120,7 +120,7 @@ pub enum Admin {
     Report,
     /// Asks for the configuration, the members and the learners, with their disks and addresses.
     Roster,
-    /// Commands a leader to transfer its leadership. The response is [`ClientResponse::Done`] once another leader is
+    /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once another leader is
     /// heard.
     Transfer {
         /// The new leader. Without it, the member that answers fastest is chosen.
@@ -292,7 +292,7 @@ pub enum ClientResponse<P = Bytes> {
 }
 
 impl<P> ClientResponse<P> {
-    /// Whether the node has sent it unasked, for all clients on the connection.
+    /// Whether the node has sent it unsolicited, for all clients on the connection.
     pub fn is_announcement(&self) -> bool {
         matches!(self, ClientResponse::Members { .. } | ClientResponse::Progress { .. })
             && self.key() == RequestKey::Tag(ANNOUNCEMENT)
@@ -326,7 +326,7 @@ pub struct DurableSnapshot {
     pub revision: Revision,
 }
 
-/// The facts by which a client recognises its cluster.
+/// The properties by which a client recognises its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterFacts {
     pub id: ClusterId,
@@ -346,7 +346,7 @@ impl ClusterFacts {
     }
 }
 
-/// The tag of a response that a node sends unasked. It is meant for all clients on the connection.
+/// The tag of a response that a node sends unsolicited. It is meant for all clients on the connection.
 pub const ANNOUNCEMENT: u64 = 0;
 
 /// The reason why a request was refused.

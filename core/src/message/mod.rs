@@ -12,14 +12,16 @@ mod snapshot;
 pub use crate::{
     address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
     ids::RequestKey,
-    membership::{Bootstrapped, InForce},
+    membership::{BootstrapInfo, InForce},
 };
 pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterFacts, DurableSnapshot, ReadMode, Refusal,
 };
 pub use peer::{
-    AcceptDigest, ForwardOutcome, ForwardTerms, ForwardedChange, Hello, LinkRefusal, PeerMessage, Probe, Promise,
-    PromiseEntry, Standing, Unknown,
+    AcceptDigest, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage, PeerStatus, Probe,
+    Promise, PromiseEntry, Unknown,
 };
-pub use report::{Alarm, AlarmKind, Certificate, Filled, Host, Launch, Refusals, Report, Role, Status, Storage, Usage};
+pub use report::{
+    Alarm, AlarmKind, Certificate, Host, Launch, Refusals, Report, Role, Status, Storage, Usage, Utilization,
+};
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};

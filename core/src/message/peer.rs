@@ -125,7 +125,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         /// The commands. The stamp has no meaning.
         batch: P,
-        terms: Box<ForwardTerms>,
+        terms: Box<ForwardOptions>,
     },
     /// The answer to `Forward`, for some of its commands.
     Forwarded {
@@ -177,7 +177,7 @@ pub enum PeerMessage<P = Batch> {
         /// The view that it led.
         view: View,
     },
-    /// Read index: asks the leader which index a read must see that arrives now.
+    /// Read index: asks the leader for the index that a read arriving now must see.
     ReadIndexAsk {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
@@ -190,10 +190,10 @@ pub enum PeerMessage<P = Batch> {
         /// not lead.
         index: Option<Index>,
     },
-    /// Tells how the sender was started. Sent once on each link.
+    /// Reports how the sender was started. Sent once on each link.
     Launched(Box<Launch>),
-    /// Repeated on links at which one end has no vote.
-    Standing(Box<Standing>),
+    /// The sender's [`PeerStatus`], sent periodically on links at which one end has no vote.
+    Standing(Box<PeerStatus>),
     /// Like `Accept`, for a receiver that may have the batch. It travels behind all earlier copies of the batch.
     AcceptDigest(Box<AcceptDigest>),
     /// The answer to `AcceptDigest` of a sender that lacks the batch.
@@ -203,7 +203,8 @@ pub enum PeerMessage<P = Batch> {
         /// From the request.
         attempt: u32,
     },
-    /// A candidate asks for batches that promises have omitted. Without any, it only shows that it is at work.
+    /// A candidate asks for batches that promises have omitted. Without any, the message only shows that the candidate
+    /// is alive.
     BatchesAsk { view: View, wanted: Vec<(Index, Digest)> },
     /// The answer to `BatchesAsk`: the first of the batches that the sender holds. They may be uncommitted.
     Batches { batches: Vec<(Index, P)> },
@@ -242,7 +243,7 @@ pub struct AcceptDigest {
     pub digest: Digest,
     /// As in `Accept`.
     pub commit_index: Index,
-    /// How often the sender has repeated the proposal.
+    /// How often the sender has retransmitted the proposal.
     pub attempt: u32,
 }
 
@@ -255,25 +256,25 @@ pub struct Probe {
     pub chosen: Index,
 }
 
-/// The terms under which commands are forwarded.
+/// The view, priority and timeouts of forwarded commands.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ForwardTerms {
+pub struct ForwardOptions {
     /// Only the leader of this view takes them.
     pub view: View,
     pub is_urgent: bool,
-    /// For each command, the milliseconds for which its client still waits.
+    /// For each command, the milliseconds until its client times out.
     pub timeouts: Vec<u32>,
 }
 
-/// How far a disk has come in the log, and whether it waits for a vote.
+/// A disk's progress in the log, and whether it waits for a vote.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Standing {
+pub struct PeerStatus {
     pub disk: DiskNonce,
-    /// The epoch that it has entered.
+    /// The epoch that the disk has entered.
     pub epoch: Epoch,
-    /// It holds everything up to here.
+    /// The disk holds everything up to here.
     pub commit_index: Index,
-    /// Whether it has no vote, and has not been removed.
+    /// Whether the disk has no vote, and has not been removed.
     pub wants_vote: bool,
     /// Its own addresses, from its options.
     pub addresses: Addresses,
@@ -387,7 +388,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::HighWater { view, .. } => *view,
             PeerMessage::AcceptDigest(accept) => accept.view,
             PeerMessage::Promise(promise) => promise.view,
-            PeerMessage::Standing(standing) => View::first_of(standing.epoch),
+            PeerMessage::Standing(status) => View::first_of(status.epoch),
             PeerMessage::Entries { leading, .. } => leading.as_ref().map_or(View::ZERO, |leading| leading.0),
             PeerMessage::Hello(_)
             | PeerMessage::Launched(_)
@@ -433,7 +434,7 @@ pub struct Hello {
 /// The reason why a link was refused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum LinkRefusal {
-    /// The program does not support the level of the cluster.
+    /// The binary does not support the level of the cluster.
     Version,
     /// The first configurations differ, or the backups from which the members were restored.
     Genesis,
@@ -445,7 +446,7 @@ pub enum LinkRefusal {
     Disk,
     /// A later incarnation of the same disk is known: this is an old copy, or two processes use one directory.
     Incarnation,
-    /// The disk that votes for this id in this epoch, the one of the sender, is connected.
+    /// Another disk votes for this id in the sender's epoch, and is connected.
     Taken(Epoch),
 }
 

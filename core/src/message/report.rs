@@ -8,20 +8,20 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The part that a node plays in its cluster at the moment.
+/// The current role of a node in its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// It makes its new incarnation durable.
+    /// The node makes its new incarnation durable.
     Opening,
-    /// It waits for the other first members of a new cluster.
+    /// The node waits for the other first members of a new cluster.
     Bootstrapping,
-    /// It follows the log without a vote.
+    /// The node follows the log without a vote.
     Learner,
     Follower,
-    /// It runs a pre-vote.
+    /// The node runs a pre-vote.
     PreCandidate,
     Candidate,
-    /// It has won an election, and commits the entries of earlier views before it accepts requests.
+    /// The node has won an election, and commits the entries of earlier views before it accepts requests.
     Recovering,
     Leader,
     Stopping,
@@ -98,11 +98,11 @@ pub struct Report {
     /// The client addresses of the members, as far as this node knows.
     pub client_addresses: BTreeMap<NodeId, String>,
     /// Commands that wait to be proposed.
-    pub queued: Filled,
+    pub queued: Utilization,
     /// Batches in its log.
-    pub kept: Filled,
+    pub kept: Utilization,
     /// Bytes of those batches.
-    pub kept_bytes: Filled,
+    pub kept_bytes: Utilization,
     /// Committed entries that are not executed yet; `None` while it waits for a snapshot or repairs its log.
     pub lag: Option<u64>,
     pub usage: Usage,
@@ -112,13 +112,13 @@ pub struct Report {
     pub host: Host,
 }
 
-/// What a service holds.
+/// The resource usage of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Usage {
     /// Bytes of the current state, and this member's quota.
-    pub state: Filled,
+    pub state: Utilization,
     /// Bytes of earlier states, and the size at which the oldest are compacted.
-    pub history: Filled,
+    pub history: Utilization,
     pub keys: u64,
     pub leases: u64,
     /// The alarms that operators have raised.
@@ -150,8 +150,8 @@ impl fmt::Display for AlarmKind {
     }
 }
 
-/// How a member was started. It tells the other members, so that these can show operators how to start it again when it
-/// is down. The driver provides the texts, and the protocol ignores them.
+/// How a member was started. The other members keep this, to show operators how to restart the member when it is down.
+/// The driver provides the texts, and the protocol ignores them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Launch {
     /// The host name of its machine.
@@ -184,12 +184,12 @@ impl Launch {
 
 /// A used amount and its limit. Both are zero if there is no limit, or it is unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Filled {
+pub struct Utilization {
     pub used: u64,
     pub limit: u64,
 }
 
-impl Filled {
+impl Utilization {
     /// Whether more than `percent` of the limit is used.
     pub fn exceeds(&self, percent: u64) -> bool {
         u128::from(self.used) * 100 > u128::from(self.limit) * u128::from(percent) && self.limit > 0
@@ -206,8 +206,8 @@ pub struct Host {
     pub uptime: Span,
     /// The time of day, in nanoseconds since 1970.
     pub unix_ns: u64,
-    /// Number of unplanned elections within the last [`Host::UNREST_WITHIN`]. Transfers of leadership do not count.
-    pub views_lately: u64,
+    /// Number of unplanned elections within the last [`Host::ELECTIONS_PERIOD`]. Transfers of leadership do not count.
+    pub recent_elections: u64,
     /// The addresses at which the members reach each other.
     pub peer_addresses: BTreeMap<NodeId, String>,
     /// Whether acknowledged data survives a power failure.
@@ -215,13 +215,13 @@ pub struct Host {
     /// The 99th percentile of the duration of the last few thousand group commits; zero if there were none.
     pub sync_p99: Span,
     /// Bytes of the file system with the data directory.
-    pub disk: Filled,
+    pub disk: Utilization,
     /// Bytes of the machine's memory, or of the part that the process may use.
-    pub memory: Filled,
+    pub memory: Utilization,
     /// Connections of clients, in all protocols.
-    pub clients: Filled,
+    pub clients: Utilization,
     /// Files that the process needs with the maximum number of connections, and the number that it may open.
-    pub files: Filled,
+    pub files: Utilization,
     /// Whether its data directory takes writes.
     pub storage: Storage,
     /// The loopback address on which it listens for peers, if other members are on other machines.
@@ -229,14 +229,14 @@ pub struct Host {
     /// How long writes have waited without any progress of the log.
     pub commit_wait: Span,
     /// Bytes of incomplete requests and unsent answers, in all protocols.
-    pub client_memory: Filled,
+    pub client_memory: Utilization,
     /// The refusals of the last minute.
     pub refusals: Refusals,
     /// The certificate for clients of etcd, if they use TLS.
     pub certificate: Option<Certificate>,
 }
 
-/// How often a member has turned clients away at one of its limits.
+/// How often a member has refused clients at one of its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Refusals {
     /// Requests refused as overloaded.
@@ -298,6 +298,6 @@ impl fmt::Display for Storage {
 }
 
 impl Host {
-    /// The period for [`Host::views_lately`].
-    pub const UNREST_WITHIN: Span = Span::secs(600);
+    /// The period for [`Host::recent_elections`].
+    pub const ELECTIONS_PERIOD: Span = Span::secs(600);
 }

@@ -1,4 +1,4 @@
-//! Tells connected clients when the members or their addresses change.
+//! Notifies connected clients when the members or their addresses change.
 //!
 //! A client asks for the addresses when it connects. If it stayed on that connection while all other members moved or
 //! were replaced, it would know no valid address once its own member fails.
@@ -16,7 +16,7 @@ use alloc::{
     vec::Vec,
 };
 
-/// The connections to tell of a change, and the addresses to compare with.
+/// The connections to notify of a change, and the addresses to compare with.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Announcements {
     pub(super) subscribers: BTreeSet<ConnectionId>,

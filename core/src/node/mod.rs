@@ -10,7 +10,7 @@
 //!   after each of them: act on what is durable now; execute and answer what is committed; advance a snapshot
 //!   that is being taken or received by one block
 //! ```
-//! A large batch is executed only after the output that others wait for: journal records and the next proposal. The
+//! A large batch is executed only after the urgent output: journal records and the next proposal. The
 //! driver performs that output and wakes the node again, which then executes while disks and peers work.
 
 mod announcements;
@@ -24,20 +24,20 @@ use crate::{
     batch::Batch,
     configuration::Configuration,
     histogram::Latencies,
-    history::{ConfigurationHistory, Stretch},
+    history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{Entered, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     membership::{Addresses, Roster},
-    message::{Body, Filled, Host, InForce, LinkRefusal, Report, Role, Status},
+    message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
     replica::{
         Replica, choice,
-        log::{Apart, check_reach},
+        log::{LogGap, check_reach},
         turn::Turn,
     },
     service::{
-        Answer, Machine, Service,
+        CommandResult, Machine, Service,
         snapshot::{Restorer, Snapshotter},
     },
     time::{Span, Time},
@@ -52,7 +52,7 @@ use core::fmt;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use ready_reads::ReadyReads;
 use requests::reply;
-use snapshots::Copied;
+use snapshots::BlockRequest;
 use watches::Watches;
 
 /// The reason why a node does not open.
@@ -67,7 +67,7 @@ pub enum OpenError {
     /// The journal holds two different committed batches at one index.
     Diverged(Index),
     /// The journal has a gap larger than any that a correct node leaves.
-    Apart(Apart),
+    LogGap(LogGap),
     /// The journal holds a promise of a view higher than any cluster reaches.
     Promise(View),
     /// The configuration on the disk is not one that this cluster can have.
@@ -77,7 +77,8 @@ pub enum OpenError {
 }
 
 /// Advice to the operator of a data directory with content that no correct node writes.
-const KEEP: &str = "Keep this data directory, and report this as a fault of Ios. The others go on without this member";
+const KEEP_ADVICE: &str =
+    "Keep this data directory, and report this as a fault of Ios. The others go on without this member";
 
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -87,15 +88,18 @@ impl fmt::Display for OpenError {
             OpenError::Journal(error) => error.fmt(f),
             OpenError::Diverged(index) => write!(
                 f,
-                "two different batches are recorded as committed at index {index}, which must not happen. {KEEP}"
+                "two different batches are recorded as committed at index {index}, which must not happen. {KEEP_ADVICE}"
             ),
-            OpenError::Apart(Apart(last, index)) => write!(
+            OpenError::LogGap(LogGap(last, index)) => write!(
                 f,
                 "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
-                 too much of the log is gone. {KEEP}"
+                 too much of the log is gone. {KEEP_ADVICE}"
             ),
             OpenError::Promise(view) => {
-                write!(f, "a vote for view {view} is recorded, which no cluster reaches: the file is damaged. {KEEP}")
+                write!(
+                    f,
+                    "a vote for view {view} is recorded, which no cluster reaches: the file is damaged. {KEEP_ADVICE}"
+                )
             }
             OpenError::Level(level) => write!(
                 f,
@@ -103,7 +107,7 @@ impl fmt::Display for OpenError {
                  supports it, without the setting `level`"
             ),
             OpenError::Configuration => {
-                write!(f, "the configuration that the cluster has changed to is recorded wrongly. {KEEP}")
+                write!(f, "the configuration that the cluster has changed to is recorded wrongly. {KEEP_ADVICE}")
             }
         }
     }
@@ -111,9 +115,9 @@ impl fmt::Display for OpenError {
 
 impl core::error::Error for OpenError {}
 
-/// Up to this many commands or batches are executed at once, even if other output waits: that takes less time than
+/// Up to this many commands or batches are executed at once, even if urgent output waits: that takes less time than
 /// another iteration of the driver's loop.
-const EXECUTED_AT_ONCE: usize = 8;
+const INLINE_APPLY_MAX: usize = 8;
 
 /// One member: a replica with its journal, sessions and service. It can be cloned and compared between steps.
 #[derive(Clone, Debug)]
@@ -136,7 +140,7 @@ pub struct Node<S> {
     /// The configurations that the log determines up to `applied`.
     history: ConfigurationHistory,
     /// The snapshot of the current state that is being taken.
-    taking: Option<Snapshotter>,
+    snapshotter: Option<Snapshotter>,
     /// The state that is being restored from a peer's snapshot.
     restoring: Option<Restorer<S>>,
     /// That state once complete, while its snapshot is being sealed.
@@ -146,7 +150,7 @@ pub struct Node<S> {
     /// The largest size of the service's history since a snapshot was last begun, asked for or restored.
     history_peak: u64,
     /// Clients that wait for a block of the durable snapshot.
-    copies: Vec<Copied>,
+    block_requests: Vec<BlockRequest>,
     /// Trace events of the opening, reported with the first output.
     opened: Vec<Note>,
     connections: BTreeSet<ConnectionId>,
@@ -154,7 +158,7 @@ pub struct Node<S> {
     ready_reads: ReadyReads,
     watches: Watches,
     /// Kept to reuse its memory for every batch.
-    answers: Vec<Answer>,
+    answers: Vec<CommandResult>,
     latencies: Latencies,
 }
 
@@ -188,14 +192,14 @@ impl<S: Service> Node<S> {
         Self::open_with(config, service, seed, now, disk, |_| {})
     }
 
-    /// Like [`Node::open`], and passes the recovered state to `see`, even if the node then does not open.
+    /// Like [`Node::open`], and passes the recovered state to `observe`, even if the node then does not open.
     pub fn open_with(
         config: NodeConfig,
         mut service: S,
         seed: u64,
         now: Time,
         disk: &mut dyn ReadDisk,
-        see: impl FnOnce(&Recovered),
+        observe: impl FnOnce(&Recovered),
     ) -> Result<Self, OpenError> {
         config.options.check().map_err(OpenError::Option)?;
         let genesis = config.configuration.genesis_hash();
@@ -212,12 +216,12 @@ impl<S: Service> Node<S> {
         if journal.level() > config.options.level {
             return Err(OpenError::Level(journal.level()));
         }
-        see(&recovered);
+        observe(&recovered);
         if let Some(index) = recovered.divergence {
             return Err(OpenError::Diverged(index));
         }
         let held = recovered.entries.iter().map(|entry| entry.index);
-        check_reach(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::Apart)?;
+        check_reach(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
         // A round grows by one above those of other nodes, so an honest promise is far below twice the maximum.
         if recovered.identity.promised.round_within() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
@@ -225,14 +229,16 @@ impl<S: Service> Node<S> {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let restored = recovered.snapshot.and_then(|seal| restorer.finish(seal.index, seal.state_hash).ok());
         if let Some(seal) = recovered.snapshot.take_if(|_| restored.is_none()) {
-            journal.distrust_snapshot(&seal);
+            journal.mark_snapshot_damaged(&seal);
         }
-        let nothing = || (blank, ConfigurationHistory::new(config.configuration.clone()));
-        let (machine, history) = restored.unwrap_or_else(nothing);
+        let empty_state = || (blank, ConfigurationHistory::new(config.configuration.clone()));
+        let (machine, history) = restored.unwrap_or_else(empty_state);
         let revision = machine.revision();
         let opened = opened_notes(&recovered);
-        let stretch = voting_on(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
-        let replica = Replica::new(&config, recovered, (history.clone(), stretch), journal.ticket(), now, &mut rng);
+        let epoch_config =
+            voting_on(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
+        let replica =
+            Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         Ok(Self {
             config,
             phase: Phase::Opening,
@@ -246,11 +252,11 @@ impl<S: Service> Node<S> {
             history_peak: machine.service().history_size(),
             machine,
             history,
-            taking: None,
+            snapshotter: None,
             restoring: None,
             restored: None,
             revisions: (revision, revision),
-            copies: Vec::new(),
+            block_requests: Vec::new(),
             opened,
             connections: BTreeSet::new(),
             announcements: Announcements::default(),
@@ -299,7 +305,7 @@ impl<S: Service> Node<S> {
                 self.connections.remove(&connection);
                 self.announcements.subscribers.remove(&connection);
                 self.ready_reads.forget(connection);
-                self.copies.retain(|copied| copied.connection != connection);
+                self.block_requests.retain(|request| request.connection != connection);
                 self.watches.forget(connection);
                 self.replica.forget(connection);
             }
@@ -316,7 +322,7 @@ impl<S: Service> Node<S> {
                 Err(fault) => return self.stop(out, Output::Fence(fault)),
             },
             Input::DiskBlocked { blocked } => {
-                self.journal.block(blocked);
+                self.journal.set_blocked(blocked);
                 if self.participates() {
                     self.with_turn(out, Replica::disk_changed);
                 }
@@ -326,8 +332,8 @@ impl<S: Service> Node<S> {
                 // answers.
                 self.answer_reads(out);
                 self.serve_watches(out);
-                let leaves = self.wake(out);
-                return self.settle(out, leaves);
+                let is_urgent = self.wake(out);
+                return self.settle(out, is_urgent);
             }
             // The node is about to stop, but must first record why.
             Input::Shutdown if matches!(self.phase, Phase::Retiring { .. }) => {}
@@ -364,7 +370,7 @@ impl<S: Service> Node<S> {
 
     /// For a member that never votes again: the state in its snapshot, unless that is lost, and its answer to a
     /// candidate that asks for everything above.
-    pub fn into_remains(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
+    pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
     }
@@ -465,9 +471,9 @@ impl<S: Service> Node<S> {
         Report {
             status: self.status(),
             client_addresses: self.client_addresses(),
-            queued: Filled { used: self.replica.queued() as u64, limit: options.queue_max as u64 },
-            kept: Filled { used: self.replica.log().len(), limit: options.length },
-            kept_bytes: Filled { used: self.replica.log().bytes(), limit: options.length_bytes },
+            queued: Utilization { used: self.replica.queued() as u64, limit: options.queue_max as u64 },
+            kept: Utilization { used: self.replica.log().len(), limit: options.length },
+            kept_bytes: Utilization { used: self.replica.log().bytes(), limit: options.length_bytes },
             lag: self.lag(),
             usage: self.machine.service().usage(),
             launches: self.replica.launches(),
@@ -492,22 +498,21 @@ impl<S: Service> Node<S> {
         self.with_turn(out, |replica, turn| replica.link(turn, peer, up, participates));
     }
 
-    /// Runs the timers and ends the driver's loop iteration. Returns whether the output contains something that others
-    /// wait for.
+    /// Runs the timers and ends the driver's loop iteration. Returns whether the output is urgent.
     fn wake(&mut self, out: &mut Vec<Output>) -> bool {
         self.journal.wake(self.now, out);
         if self.participates() {
             self.with_turn(out, |replica, turn| replica.wake(turn));
             self.settle(out, false);
         }
-        let leaves = self.is_awaited();
+        let is_urgent = self.has_urgent_output();
         if self.participates() {
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
             replica.end_turn(&mut Turn { now: *now, rng, journal, out }, machine.next_expiry(), &has_executed);
         }
         self.journal.flush(self.now, out);
-        leaves
+        is_urgent
     }
 
     /// Whether the node evaluates reads. A node that cannot finish its start because the disk is full still answers
@@ -537,16 +542,15 @@ impl<S: Service> Node<S> {
         let why = CloseReason::Stopping;
         out.extend(self.connections.iter().map(|connection| Output::Close { connection: *connection, why }));
         self.phase = Phase::Stopping;
-        self.journal.seal_at_once();
-        self.stop_taking();
+        self.journal.seal_eagerly();
+        self.cancel_snapshot();
     }
 
     // ---- Consequences of any input.
 
-    /// Acts on everything that follows from the last input: what has become durable, batches that are committed, reads
-    /// that are confirmed. If this step's output `leaves` something that others wait for, a large batch is left to the
-    /// next step.
-    fn settle(&mut self, out: &mut Vec<Output>, leaves: bool) {
+    /// Processes the results of the last input: durable records, committed batches and confirmed reads. If this step's
+    /// output `is_urgent`, a large batch is deferred to the next step.
+    fn settle(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
             Phase::Retiring { by, ticket } => return self.retire(out, by, ticket),
@@ -558,10 +562,10 @@ impl<S: Service> Node<S> {
         }
         self.with_turn(out, Replica::release);
         if self.phase == Phase::Running {
-            self.go_on_with_snapshots(out);
+            self.advance_snapshots(out);
         }
-        let defers = self.participates() && self.has_much_to_execute() && (leaves || self.is_awaited());
-        self.is_deferred = defers && leaves;
+        let defers = self.participates() && self.has_large_apply_backlog() && (is_urgent || self.has_urgent_output());
+        self.is_deferred = defers && is_urgent;
         if !defers {
             self.execute_all(out);
         }
@@ -569,7 +573,7 @@ impl<S: Service> Node<S> {
         self.announce_members(out);
         match self.replica.take_fault() {
             Some(Fault::Refused { by, why: LinkRefusal::Incarnation }) => {
-                self.stop_taking();
+                self.cancel_snapshot();
                 let ticket = self.journal.retire();
                 return self.retire(out, by, ticket);
             }
@@ -577,7 +581,7 @@ impl<S: Service> Node<S> {
             None => {}
         }
         if self.phase == Phase::Running {
-            self.with_turn(out, Replica::proceed_with_command);
+            self.with_turn(out, Replica::advance_requested_transfer);
         }
         if self.phase == Phase::HandingOver && self.with_turn(out, Replica::proceed_with_transfer) {
             self.begin_stop(out);
@@ -587,8 +591,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether the end of the loop iteration will send or write something that others wait for.
-    fn is_awaited(&self) -> bool {
+    /// Whether the end of the loop iteration produces urgent output: messages or journal writes.
+    fn has_urgent_output(&self) -> bool {
         self.journal.wants_flush() || self.replica.wants_turn(self.now, self.machine.next_expiry())
     }
 
@@ -598,10 +602,10 @@ impl<S: Service> Node<S> {
         (log.base()..log.commit_index()).contains(&self.applied)
     }
 
-    fn has_much_to_execute(&self) -> bool {
+    fn has_large_apply_backlog(&self) -> bool {
         let log = self.replica.log();
         let waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
-        let mut room = EXECUTED_AT_ONCE;
+        let mut room = INLINE_APPLY_MAX;
         self.wants_to_execute()
             && waiting.map(|batch| batch.len().max(1)).any(|commands| {
                 let fits = commands <= room;
@@ -615,7 +619,7 @@ impl<S: Service> Node<S> {
     fn execute_all(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
-            if !self.replica.wants_opening() {
+            if !self.replica.wants_to_open_window() {
                 break;
             }
             if self.origin().is_waiting() {
@@ -638,13 +642,13 @@ impl<S: Service> Node<S> {
             self.machine.apply(index, batch, out, &mut self.answers);
             self.machine.follow(&mut self.history, batch);
             self.applied = index;
-            self.watches.see_changes(self.machine.service());
+            self.watches.observe_changes(self.machine.service());
             let (digest, log_time, state_hash) = (batch.digest(), self.machine.log_time(), self.machine.state_hash());
             Output::put_note(out, Note::Applied { index, digest, log_time, state_hash });
             self.replica.note_state(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
-            for (position, waiter) in replica.take_placed(turn, index) {
+            for (position, waiter) in replica.take_forwarded_waiters(turn, index) {
                 reply(turn, latencies, waiter, answers[position].clone());
             }
             let waiters = replica.take_waiters(turn, index);
@@ -654,7 +658,7 @@ impl<S: Service> Node<S> {
             }
             answers.clear();
             if self.config.options.snapshot_growth > 0 {
-                self.see_history_size();
+                self.check_history_size();
             }
             self.begin_snapshot_if_due(out);
         }
@@ -670,7 +674,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Stops a node that runs on an old copy of its disk, once the journal has recorded that. Without the record, each
-    /// restart would count one incarnation further, until the old copy passed for the newest (H12).
+    /// restart would count one incarnation further, until the old copy appeared to be the newest (H12).
     fn retire(&mut self, out: &mut Vec<Output>, by: NodeId, ticket: Ticket) {
         self.phase = Phase::Retiring { by, ticket };
         if self.journal.covers(ticket) {
@@ -689,15 +693,15 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// The stretch of the log on which a disk of this level votes, without addresses; `None` if its configuration does not
+/// The range of the log on which a disk of this level votes, without addresses; `None` if its configuration does not
 /// follow from `genesis`.
-fn voting_on(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<Stretch> {
+fn voting_on(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
     let Some(Entered { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
-        return Some(Stretch::genesis(genesis.clone()));
+        return Some(EpochConfiguration::genesis(genesis.clone()));
     };
     let configuration = genesis.changed_to(draft.clone(), disks).ok()?;
     let epoch = recovered.identity.promised.epoch();
-    Some(Stretch { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
+    Some(EpochConfiguration { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
 }
 
 fn opened_notes(recovered: &Recovered) -> Vec<Note> {

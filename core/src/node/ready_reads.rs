@@ -11,7 +11,7 @@ use bytes::Bytes;
 /// Maximum bytes of `queue`, and separately of `slow`. Further reads are refused.
 const BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes of reads held back for one slow client, exceeded by one read at most.
-const BYTES_OF_ONE: usize = 1 << 20;
+const CLIENT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads that are ready to be answered.
 #[derive(Clone, Default, Debug)]
@@ -21,7 +21,7 @@ pub(super) struct ReadyReads {
     /// Bytes of the reads in `queue`.
     queued: usize,
     /// Reads of clients whose send buffer was full when it was their turn.
-    slow: BTreeMap<ConnectionId, Slow>,
+    slow: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
     held: usize,
     /// Clients in `slow` whose send buffer has drained. They are served in rotation.
@@ -29,7 +29,7 @@ pub(super) struct ReadyReads {
 }
 
 #[derive(Clone, Default, Debug)]
-struct Slow {
+struct SlowClient {
     reads: VecDeque<Read>,
     bytes: usize,
 }
@@ -40,12 +40,12 @@ impl ReadyReads {
         self.queue.is_empty() && self.ring.is_empty()
     }
 
-    /// Queues a read. Returns it if `most` reads or too many bytes are queued already.
-    pub fn push(&mut self, read: Read, most: usize) -> Result<(), Read> {
+    /// Queues a read. Returns it if `reads_max` reads or too many bytes are queued already.
+    pub fn push(&mut self, read: Read, reads_max: usize) -> Result<(), Read> {
         if self.slow.contains_key(&read.connection) {
             return self.hold(read);
         }
-        if self.queue.len() >= most || self.queued >= BYTES_MAX {
+        if self.queue.len() >= reads_max || self.queued >= BYTES_MAX {
             return Err(read);
         }
         self.queued += weight(&read);
@@ -84,7 +84,7 @@ impl ReadyReads {
 
     fn hold(&mut self, mut read: Read) -> Result<(), Read> {
         let slow = self.slow.get_mut(&read.connection).expect("both callers have found it in `slow`");
-        if slow.bytes >= BYTES_OF_ONE || self.held >= BYTES_MAX {
+        if slow.bytes >= CLIENT_BYTES_MAX || self.held >= BYTES_MAX {
             return Err(read);
         }
         slow.bytes += weight(&read);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_slow_clients_wait_and_are_then_answered_last() {
+    fn backpressure_defers_reads_of_slow_clients() {
         let mut ready = ReadyReads::default();
         let slow = [ConnectionId(1), ConnectionId(2)];
         for tag in 0..9 {
@@ -165,8 +165,8 @@ mod tests {
     #[test]
     fn held_reads_are_bounded_for_each_client_and_in_total() {
         let mut ready = ReadyReads::default();
-        let fill = |ready: &mut ReadyReads, connection, bytes, most| {
-            (0..).take_while(|_| ready.push(read(connection, 0, bytes), most).is_ok()).count()
+        let fill = |ready: &mut ReadyReads, connection, bytes, reads_max| {
+            (0..).take_while(|_| ready.push(read(connection, 0, bytes), reads_max).is_ok()).count()
         };
         assert_eq!(fill(&mut ready, 1, 10, 100), 100);
         assert_eq!(fill(&mut ready, 1, 1 << 17, 10_000), 512);

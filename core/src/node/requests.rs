@@ -1,6 +1,6 @@
 //! Client requests: the node answers them, or passes them on to the replica.
 
-use super::{Node, Phase, snapshots::Copied};
+use super::{Node, Phase, snapshots::BlockRequest};
 use crate::{
     batch::Command,
     caller::Caller,
@@ -14,7 +14,7 @@ use crate::{
         reads::Read,
         turn::Turn,
     },
-    service::{Access, Answer, Service},
+    service::{Access, CommandResult, Service},
     time::Time,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -43,11 +43,11 @@ impl<S: Service> Node<S> {
                 let command = Command::Request { session, sequence, acked, payload };
                 self.submit(out, Request { waiter, caller, command, deadline: self.now + timeout, is_urgent })
             }
-            Body::Register => self.submit(out, about_session(waiter, caller, Command::Register)),
+            Body::Register => self.submit(out, session_request(waiter, caller, Command::Register)),
             Body::KeepAlive { session } => {
-                self.submit(out, about_session(waiter, caller, Command::KeepAlive { session }))
+                self.submit(out, session_request(waiter, caller, Command::KeepAlive { session }))
             }
-            Body::Close { session } => self.submit(out, about_session(waiter, caller, Command::Close { session })),
+            Body::Close { session } => self.submit(out, session_request(waiter, caller, Command::Close { session })),
             Body::Read { mode, payload } => {
                 self.read(out, mode, Read { connection, tag, caller, payload, at: self.now })
             }
@@ -130,12 +130,12 @@ impl<S: Service> Node<S> {
             Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
             _ if self.phase != Phase::Running => Err(Refusal::NotReady),
             Admin::Transfer { to } => {
-                self.with_turn(out, |replica, turn| replica.transfer_asked(turn, (connection, tag), to));
+                self.with_turn(out, |replica, turn| replica.transfer_requested(turn, (connection, tag), to));
                 Ok(None)
             }
             Admin::ChangeMembers { change, force } => {
                 self.with_turn(out, |replica, turn| {
-                    replica.change_asked(turn, (connection, tag), caller, change, force)
+                    replica.change_requested(turn, (connection, tag), caller, change, force)
                 });
                 Ok(None)
             }
@@ -143,7 +143,9 @@ impl<S: Service> Node<S> {
                 Err(Refusal::NotReady)
             }
             Admin::Snapshot { above } => self.snapshot_above(above).map(|seal| Some(self.snapshot_response(tag, seal))),
-            Admin::SnapshotBlock { seal, number } => self.copy_block(out, Copied { connection, tag, seal, number }),
+            Admin::SnapshotBlock { seal, number } => {
+                self.copy_block(out, BlockRequest { connection, tag, seal, number })
+            }
         }
     }
 
@@ -220,8 +222,8 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// A command about a session is urgent, and has no deadline.
-fn about_session(waiter: Waiter, caller: Caller, command: Command) -> Request {
+/// A session command is urgent, and has no deadline.
+fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request {
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }
 
@@ -232,7 +234,7 @@ fn overloaded(&Read { connection, tag, .. }: &Read) -> Output {
 
 /// Answers the client that waits for a command. If a follower forwarded the command, that follower answers.
 #[inline]
-pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, answer: Answer) {
+pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, answer: CommandResult) {
     if let Waiter::Client { connection, request, at } = waiter {
         let kind = match request {
             RequestKey::Write(..) => &mut latencies.writes,
@@ -243,16 +245,18 @@ pub(super) fn reply(turn: &mut Turn, latencies: &mut Latencies, waiter: Waiter, 
     }
 }
 
-fn respond(request: RequestKey, answer: Answer) -> ClientResponse {
+fn respond(request: RequestKey, answer: CommandResult) -> ClientResponse {
     if let Some(refusal) = answer.refusal() {
         return ClientResponse::Refused { request, refusal };
     }
     match (request, answer) {
-        (RequestKey::Write(session, sequence), Answer::Reply { revision, payload, .. }) => {
+        (RequestKey::Write(session, sequence), CommandResult::Reply { revision, payload, .. }) => {
             ClientResponse::Written { session, sequence, revision, payload }
         }
-        (RequestKey::Tag(tag), Answer::Registered { session, ttl }) => ClientResponse::Registered { tag, session, ttl },
-        (RequestKey::Tag(tag), Answer::Done) => ClientResponse::Done { tag },
+        (RequestKey::Tag(tag), CommandResult::Registered { session, ttl }) => {
+            ClientResponse::Registered { tag, session, ttl }
+        }
+        (RequestKey::Tag(tag), CommandResult::Done) => ClientResponse::Done { tag },
         (request, answer) => unreachable!("{answer:?} does not answer {request:?}"),
     }
 }

@@ -4,8 +4,8 @@
 //! part of the state. A received snapshot is restored beside the current state, and replaces it in one step once it is
 //! durable.
 //!
-//! A client copies the newest snapshot for a backup, block by block. It gets what the disk holds already, so a backup
-//! costs the event loop little more than sending it.
+//! A client copies the newest snapshot for a backup, block by block. It gets a file that is already on disk, so a
+//! backup costs the event loop little more than sending it.
 
 use super::{Node, Phase, requests::Handled};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     interface::{Note, Output},
     journal::{BlockRead, SnapshotSeal},
     message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
-    replica::{Replica, snapshot::Arrived},
+    replica::{Replica, snapshot::SnapshotEvent},
     service::{
         Service,
         snapshot::{Restorer, Snapshotter},
@@ -22,13 +22,13 @@ use crate::{
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 
 /// Maximum number of blocks that are read for clients at the same time. Peers need the others.
-const COPIES_MAX: usize = 4;
+const BLOCK_REQUESTS_MAX: usize = 4;
 const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";
 const NO_SNAPSHOTS: &str = "this member can take no snapshot, because its disk is full or it keeps no journal";
 
 /// A client that waits for a block of a snapshot.
 #[derive(Clone, Debug)]
-pub(super) struct Copied {
+pub(super) struct BlockRequest {
     pub connection: ConnectionId,
     pub(super) tag: u64,
     pub(super) seal: SnapshotSeal,
@@ -39,13 +39,13 @@ impl<S: Service> Node<S> {
     /// Whether a snapshot or compaction can continue without any input.
     pub(super) fn wants_step(&self) -> bool {
         self.phase == Phase::Running
-            && (self.replica.wants_compaction() || self.taking.is_some() && self.journal.wants_block())
+            && (self.replica.wants_compaction() || self.snapshotter.is_some() && self.journal.wants_block())
     }
 
-    /// Asks for a snapshot if a compaction has discarded much. A restart would otherwise rebuild all of that history,
+    /// Requests a snapshot after a large compaction. A restart would otherwise rebuild all of that history,
     /// only to discard it again. The bound of half the remaining state keeps snapshots in proportion to the writes.
     #[inline]
-    pub(super) fn see_history_size(&mut self) {
+    pub(super) fn check_history_size(&mut self) {
         let service = self.machine.service();
         let kept = service.history_size();
         self.history_peak = self.history_peak.max(kept);
@@ -67,33 +67,33 @@ impl<S: Service> Node<S> {
     #[cold]
     fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
         self.replica.begin_snapshot();
-        let taking = Snapshotter::begin(&mut self.machine, &self.history);
+        let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
         self.revisions.1 = self.machine.revision();
         self.history_peak = self.machine.service().history_size();
-        self.journal.draft_snapshot(index, taking.state_hash(), self.config.options.snapshot_block, out);
-        self.taking = Some(taking);
+        self.journal.draft_snapshot(index, snapshotter.state_hash(), self.config.options.snapshot_block, out);
+        self.snapshotter = Some(snapshotter);
         out.push(Output::Note(Note::SnapshotBegun { index }));
     }
 
-    pub(super) fn stop_taking(&mut self) {
-        self.taking = None;
+    pub(super) fn cancel_snapshot(&mut self) {
+        self.snapshotter = None;
         self.machine.snapshot_end();
     }
 
     /// The disk has no room for the snapshot that was being taken or received.
     pub(super) fn lose_snapshot(&mut self, out: &mut Vec<Output>) {
-        self.stop_taking();
+        self.cancel_snapshot();
         self.restoring = None;
-        self.with_turn(out, Replica::give_snapshot_up);
+        self.with_turn(out, Replica::abort_snapshot_transfer);
     }
 
-    pub(super) fn go_on_with_snapshots(&mut self, out: &mut Vec<Output>) {
-        self.pass_on_blocks(out);
+    pub(super) fn advance_snapshots(&mut self, out: &mut Vec<Output>) {
+        self.deliver_blocks(out);
         self.restore(out);
         if let Some(seal) = self.journal.take_sealed() {
             self.sealed(out, &seal);
         }
-        self.with_turn(out, Replica::go_on_receiving);
+        self.with_turn(out, Replica::continue_receiving);
         if !self.replica.is_receiving() {
             self.restoring = None;
         }
@@ -104,48 +104,48 @@ impl<S: Service> Node<S> {
 
     /// Encodes the next block of the snapshot that is being taken, or seals it after the last one.
     fn take_block(&mut self, out: &mut Vec<Output>) {
-        let Some(taking) = &mut self.taking else { return };
+        let Some(snapshotter) = &mut self.snapshotter else { return };
         if !self.journal.wants_block() {
             return;
         }
         let size = self.config.options.snapshot_block as usize;
-        let written = taking.block(&mut self.machine, size, |block| self.journal.write_block(block, out));
-        if written.is_none() && taking.is_over() {
-            self.taking = None;
+        let written = snapshotter.block(&mut self.machine, size, |block| self.journal.write_block(block, out));
+        if written.is_none() && snapshotter.is_over() {
+            self.snapshotter = None;
             self.journal.seal_snapshot();
         }
     }
 
     /// Restores the received blocks. When the state is complete, its snapshot is sealed.
     fn restore(&mut self, out: &mut Vec<Output>) {
-        let mut good = true;
-        while let Some(arrived) = self.replica.take_arrived() {
-            match arrived {
-                Arrived::Begin => {
-                    self.stop_taking();
+        let mut is_valid = true;
+        while let Some(event) = self.replica.take_snapshot_event() {
+            match event {
+                SnapshotEvent::Begin => {
+                    self.cancel_snapshot();
                     self.restored = None;
                     self.restoring = Some(Restorer::begin(&self.machine, &self.config.configuration));
                 }
-                Arrived::Block(data) => {
-                    good &= self.restoring.as_mut().is_some_and(|restoring| restoring.take(&data).is_ok());
+                SnapshotEvent::Block(data) => {
+                    is_valid &= self.restoring.as_mut().is_some_and(|restoring| restoring.take(&data).is_ok());
                 }
             }
         }
         let received = self.with_turn(out, |replica, turn| replica.received(turn));
-        if let Some(seal) = received.filter(|_| good) {
-            let whole = self.journal.draft() == Some(&seal);
-            let restoring = self.restoring.take().filter(|_| whole);
+        if let Some(seal) = received.filter(|_| is_valid) {
+            let is_complete = self.journal.draft() == Some(&seal);
+            let restoring = self.restoring.take().filter(|_| is_complete);
             let restored = restoring.and_then(|restoring| restoring.finish(seal.index, seal.state_hash).ok());
             self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
-            good = self.restored.is_some();
+            is_valid = self.restored.is_some();
             if let Some((_, history)) = &self.restored {
                 self.journal.mark(history.level());
                 self.journal.seal_snapshot();
             }
         }
-        if !good {
+        if !is_valid {
             self.restoring = None;
-            self.with_turn(out, Replica::give_snapshot_up);
+            self.with_turn(out, Replica::abort_snapshot_transfer);
         }
     }
 
@@ -155,14 +155,14 @@ impl<S: Service> Node<S> {
             (self.machine, self.history) = (machine, history.clone());
             self.revisions.0 = self.machine.revision();
             self.history_peak = self.machine.service().history_size();
-            self.watches.see_changes(self.machine.service());
+            self.watches.observe_changes(self.machine.service());
             self.applied = seal.index;
             self.with_turn(out, |replica, turn| replica.install(turn, seal, history));
         } else {
             let (index, state_hash) = (seal.index, seal.state_hash);
             self.revisions.0 = self.revisions.1;
             out.push(Output::Note(Note::SnapshotTaken { index, state_hash }));
-            self.with_turn(out, Replica::go_on_receiving);
+            self.with_turn(out, Replica::continue_receiving);
             self.replica.compact_to(index);
         }
     }
@@ -170,16 +170,16 @@ impl<S: Service> Node<S> {
     // ---- Copies for clients.
 
     /// Handles a request for a block. The reply follows when the disk has read it.
-    pub(super) fn copy_block(&mut self, out: &mut Vec<Output>, block: Copied) -> Handled {
+    pub(super) fn copy_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> Handled {
         let newest = self.journal.snapshot().copied();
         if newest != Some(block.seal) || block.number >= block.seal.blocks() {
             return Ok(Some(self.snapshot_response(block.tag, newest)));
         }
-        if self.copies.len() >= COPIES_MAX || !self.journal.read_block(block.number, out) {
+        if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, out) {
             return Err(Refusal::OVERLOADED);
         }
         self.replica.keep_snapshot(self.now);
-        self.copies.push(block);
+        self.block_requests.push(block);
         Ok(None)
     }
 
@@ -208,20 +208,21 @@ impl<S: Service> Node<S> {
     }
 
     /// Passes each block that the disk has read to the client or peer that waits for it.
-    fn pass_on_blocks(&mut self, out: &mut Vec<Output>) {
+    fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((seal, number, read)) = self.journal.take_read() {
             if read == BlockRead::Damaged {
-                self.journal.distrust_snapshot(&seal);
+                self.journal.mark_snapshot_damaged(&seal);
                 out.push(Output::Note(Note::SnapshotLost { index: seal.index }));
             }
-            let waits = |copied: &mut Copied| copied.seal == seal && copied.number == number;
-            let Some(Copied { connection, tag, .. }) = self.copies.extract_if(.., waits).next() else {
+            let is_requested = |request: &mut BlockRequest| request.seal == seal && request.number == number;
+            let Some(BlockRequest { connection, tag, .. }) = self.block_requests.extract_if(.., is_requested).next()
+            else {
                 self.with_turn(out, |replica, turn| replica.send_block(turn, seal, number, read));
                 continue;
             };
             let response = match read {
                 BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },
-                // The client asks again after a pause.
+                // The client retries after a backoff.
                 BlockRead::Failed => {
                     ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::OVERLOADED }
                 }

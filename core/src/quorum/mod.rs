@@ -67,7 +67,7 @@ pub enum QuorumError {
         members: usize,
     },
     /// All members together weigh less than a quorum must.
-    OutOfReach {
+    InsufficientWeight {
         spec: QuorumSpec,
         /// The weight that a quorum needs.
         least: u32,
@@ -75,7 +75,7 @@ pub enum QuorumError {
         total: u32,
     },
     /// A set names a node that is not a member.
-    Stranger { spec: QuorumSpec, node: NodeId },
+    NotMember { spec: QuorumSpec, node: NodeId },
     /// A phase lists no sets, or more than [`SETS_MAX`].
     Sets(usize),
     /// A phase 1 quorum and a phase 2 quorum have no member in common, so a new leader could miss a committed batch.
@@ -113,12 +113,12 @@ impl fmt::Display for QuorumError {
             QuorumError::Shape { spec, wanted, members } => {
                 write!(f, "quorum system {spec} needs {wanted} members, but there are {members}")
             }
-            QuorumError::OutOfReach { spec, least, total } => write!(
+            QuorumError::InsufficientWeight { spec, least, total } => write!(
                 f,
                 "quorum system {spec} is impossible: a quorum must weigh {least}, and all members together weigh \
                  {total}"
             ),
-            QuorumError::Stranger { spec, node } => {
+            QuorumError::NotMember { spec, node } => {
                 write!(f, "quorum system {spec} names {node}, which is not a member")
             }
             QuorumError::Sets(count) => {
@@ -253,7 +253,7 @@ fn families(spec: &QuorumSpec, members: NodeSet) -> Result<(Family, Family), Quo
             }
             let least = *phase2.max(phase1);
             if least > total(weights) {
-                return Err(QuorumError::OutOfReach { spec: spec.clone(), least, total: total(weights) });
+                return Err(QuorumError::InsufficientWeight { spec: spec.clone(), least, total: total(weights) });
             }
             let family = |least| Family::Weight { weights: weights.clone(), least };
             Ok((family(*phase2), family(*phase1)))
@@ -263,10 +263,9 @@ fn families(spec: &QuorumSpec, members: NodeSet) -> Result<(Family, Family), Quo
             if height * width != n {
                 return Err(QuorumError::Shape { spec: spec.clone(), wanted: height * width, members: n });
             }
-            let places: Vec<NodeId> = members.iter().collect();
-            let rows = places.chunks(width).map(|row| row.iter().copied().collect()).collect();
-            let columns =
-                (0..width).map(|column| places.iter().skip(column).step_by(width).copied().collect()).collect();
+            let ids: Vec<NodeId> = members.iter().collect();
+            let rows = ids.chunks(width).map(|row| row.iter().copied().collect()).collect();
+            let columns = (0..width).map(|column| ids.iter().skip(column).step_by(width).copied().collect()).collect();
             let (rows, columns) = (Family::AnyOf(rows), Family::AnyOf(columns));
             Ok(if *transposed { (rows, columns) } else { (columns, rows) })
         }
@@ -277,7 +276,7 @@ fn families(spec: &QuorumSpec, members: NodeSet) -> Result<(Family, Family), Quo
                 }
                 let named = sets.iter().fold(NodeSet::EMPTY, |all, set| all.union(*set));
                 match named.difference(members).iter().next() {
-                    Some(node) => Err(QuorumError::Stranger { spec: spec.clone(), node }),
+                    Some(node) => Err(QuorumError::NotMember { spec: spec.clone(), node }),
                     None => Ok(Family::AnyOf(sets.clone())),
                 }
             };

@@ -61,7 +61,7 @@ pub enum QuorumSpec {
 }
 
 impl QuorumSpec {
-    /// Whether it gives each member a weight or a place, so that it does not fit other members.
+    /// Whether it gives each member a weight or a position, so that it does not fit a different membership.
     pub fn describes_members(&self) -> bool {
         matches!(self, QuorumSpec::Weighted { .. } | QuorumSpec::Grid { .. } | QuorumSpec::Explicit { .. })
     }
@@ -103,8 +103,8 @@ impl fmt::Display for Joined<'_> {
 }
 
 fn separated(f: &mut fmt::Formatter<'_>, by: &str, items: impl IntoIterator<Item = impl fmt::Display>) -> fmt::Result {
-    for (place, item) in items.into_iter().enumerate() {
-        write!(f, "{}{item}", if place == 0 { "" } else { by })?;
+    for (position, item) in items.into_iter().enumerate() {
+        write!(f, "{}{item}", if position == 0 { "" } else { by })?;
     }
     Ok(())
 }
@@ -173,7 +173,7 @@ mod tests {
     use alloc::{format, vec};
 
     #[test]
-    fn spellings_of_both_projects_are_read_and_ours_is_printed() {
+    fn prototype_spellings_parse_and_print_canonically() {
         let set = |ids: &[u8]| ids.iter().copied().map(NodeId).collect::<NodeSet>();
         for (text, spec) in [
             ("majority", QuorumSpec::Majority),

@@ -27,7 +27,7 @@ fn check(spec: &QuorumSpec, n: u8) {
 }
 
 #[test]
-fn every_phase1_quorum_meets_every_phase2_quorum_up_to_seven_members() {
+fn phase1_and_phase2_quorums_intersect_up_to_seven_members() {
     for n in 1..=7_u8 {
         let mut specs = vec![QuorumSpec::Majority, QuorumSpec::NonStrictMajority, QuorumSpec::AllIn, QuorumSpec::OneIn];
         specs.extend((1..=i64::from(n)).map(QuorumSpec::Fixed));
@@ -47,7 +47,7 @@ fn every_phase1_quorum_meets_every_phase2_quorum_up_to_seven_members() {
 }
 
 #[test]
-fn weights_and_sets_are_safe_exactly_when_no_two_quorums_miss_each_other() {
+fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
     let mut verdicts = [0; 2];
     let mut judge = |spec: QuorumSpec, n: u8, q2: &dyn Fn(NodeSet) -> bool, q1: &dyn Fn(NodeSet) -> bool| {
         let disjoint = members(n).subsets().any(|set| q2(set) && q1(members(n).difference(set)));
@@ -81,7 +81,7 @@ fn weights_and_sets_are_safe_exactly_when_no_two_quorums_miss_each_other() {
 }
 
 #[test]
-fn unsafe_and_impossible_systems_are_refused_with_their_own_sentence() {
+fn each_invalid_quorum_system_has_its_own_error() {
     let error = |text: &str, n| {
         QuorumSystem::new(&text.parse().unwrap(), members(n)).map(|_| String::new()).unwrap_err().to_string()
     };
@@ -114,7 +114,7 @@ fn unsafe_and_impossible_systems_are_refused_with_their_own_sentence() {
 }
 
 #[test]
-fn votes_of_strangers_do_not_count() {
+fn votes_of_non_members_do_not_count() {
     let strangers: NodeSet = [NodeId(0), NodeId(7), NodeId(8)].into_iter().collect();
     for text in ["majority", "weighted:1,1,1/q2=2/q1=2", "grid:3x1", "explicit:q2=0+1/q1=1"] {
         let system = QuorumSystem::new(&text.parse().unwrap(), members(3)).unwrap();

@@ -2,16 +2,16 @@
 //! forwards them.
 //!
 //! - *Flow control.* Commands leave within a [send window](crate::send_window). So under overload they wait here,
-//!   where they can still be refused, and not in the log, on links and on disks, where everything waits behind them.
+//!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
 //! - *Admission by delay.* A command is refused if the queue before it needs more than half of its remaining time, or
 //!   more than [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its time is refused
-//!   too, so that its client hears of it in time, and the bottleneck works only for clients that still wait.
+//!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
 //! - *Urgent commands* keep sessions and leases alive. They leave first and outside the window, within a share for each
 //!   connection and a share of the window. Beyond the first share they are ordinary commands. A few small commands
-//!   go the same way, so that a flood of large values does not keep a client from taking a lock.
+//!   bypass the queue too, so that a flood of large values does not keep a client from taking a lock.
 //!
 //! # Why it is safe
-//! A refused command has never left this queue, so this attempt is not done. The client knows whether it has made
+//! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
 //! others (H15). Commands of one session may be executed in any order, so one may overtake another.
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    batch::{Command, LARGE},
+    batch::{Command, LARGE_PAYLOAD_BYTES},
     caller::Caller,
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
@@ -45,10 +45,10 @@ const TARGET_MAX: Span = Span::millis(125);
 const DELAY_MAX: u64 = 4;
 /// The commands of a client are not urgent while it has this many bytes of urgent ones in the queue.
 const URGENT_SHARE: usize = 16 << 10;
-/// A small command passes a standing queue whose commands are this many times as large, while fewer than
-/// [`PASSING_MAX`] urgent ones wait.
-const PASSING_RATIO: usize = 16;
-const PASSING_MAX: usize = 16;
+/// A small command bypasses a congested queue whose commands are this many times as large, while fewer than
+/// [`BYPASS_MAX`] urgent ones wait.
+const BYPASS_RATIO: usize = 16;
+const BYPASS_MAX: usize = 16;
 
 /// The recipient of a command's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub enum Waiter {
         /// Identifies the `Forward` message.
         nonce: (Incarnation, u64),
         /// Position of the command in that message.
-        place: u32,
+        position: u32,
         /// Set if the command is a write.
         write: Option<RequestKey>,
     },
@@ -74,7 +74,7 @@ pub enum Waiter {
 
 impl Waiter {
     /// Whether `command` can be the one that this client waits for. Only writes can be told apart.
-    pub(super) fn asked_for(&self, command: &Command<&[u8]>) -> bool {
+    pub(super) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
         self.connection().is_some() && self.write() == command.write()
     }
 
@@ -91,7 +91,7 @@ impl Waiter {
     /// The follower, the message and the position in which the command was forwarded.
     pub(super) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
         match *self {
-            Waiter::Forwarder { node, nonce, place, .. } => Some((node, nonce, place)),
+            Waiter::Forwarder { node, nonce, position, .. } => Some((node, nonce, position)),
             Waiter::Client { .. } => None,
         }
     }
@@ -105,19 +105,19 @@ impl Waiter {
     }
 }
 
-/// A command, and the terms under which its client waits.
+/// A command, with its caller, deadline and priority.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub waiter: Waiter,
     pub caller: Caller,
     pub command: Command,
-    /// When the client stops waiting.
+    /// When the client times out.
     pub deadline: Time,
     pub is_urgent: bool,
 }
 
 impl Request {
-    /// The most bytes that it takes in a batch.
+    /// The maximum size of the command in a batch, in bytes.
     #[inline]
     fn size(&self) -> usize {
         self.command.size_with(self.caller.borrowed())
@@ -171,18 +171,18 @@ impl Room {
     }
 }
 
-/// A number for each of some requests. It has no iterator, so the order of its table cannot leak.
+/// Maps requests to their queue numbers. It has no iterator, so the order of its table cannot leak.
 #[derive(Clone, Default)]
-struct Numbers(HashTable<(RequestKey, u64)>);
+struct RequestNumbers(HashTable<(RequestKey, u64)>);
 
 /// Prints in the order of the keys, because the explorer compares states by this text.
-impl fmt::Debug for Numbers {
+impl fmt::Debug for RequestNumbers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.0.iter().copied().collect::<BTreeMap<_, _>>()).finish()
     }
 }
 
-impl Numbers {
+impl RequestNumbers {
     #[inline]
     fn hash(key: RequestKey) -> u64 {
         let (number, seed) = match key {
@@ -219,10 +219,10 @@ pub(super) struct Backlog {
     bytes: usize,
     last_number: u64,
     /// The number of each write, from its arrival until [`Backlog::finish`].
-    writes: Numbers,
-    /// The same for registrations of this node's clients. Each repetition would open another session.
+    writes: RequestNumbers,
+    /// The pending registrations of this node's clients. Each retry would open another session.
     registrations: BTreeSet<(ConnectionId, RequestKey)>,
-    /// Until then the queue counts as standing even if it has drained, because refused commands come back together.
+    /// Until then the queue counts as congested even if it has drained, because refused commands are retried together.
     overloaded_until: Time,
     /// Bytes in `urgent`, by connection. A follower has limited its own clients.
     shares: BTreeMap<ConnectionId, usize>,
@@ -240,7 +240,7 @@ impl Backlog {
             ordinary: VecDeque::new(),
             bytes: 0,
             last_number: 0,
-            writes: Numbers::default(),
+            writes: RequestNumbers::default(),
             registrations: BTreeSet::new(),
             overloaded_until: Time::ZERO,
             shares: BTreeMap::new(),
@@ -263,15 +263,15 @@ impl Backlog {
         &self.window
     }
 
-    /// When the command arrived that has waited longest.
+    /// The arrival time of the oldest command.
     #[inline]
     pub(super) fn since(&self) -> Option<Time> {
         Time::earlier(self.urgent.front().map(|it| it.arrived), self.ordinary.front().map(|it| it.arrived))
     }
 
-    /// Whether ordinary commands wait for longer than the window is meant to take.
+    /// Whether the oldest ordinary command has waited longer than the target delay of the window.
     #[inline]
-    pub(super) fn is_standing(&self, now: Time) -> bool {
+    pub(super) fn is_congested(&self, now: Time) -> bool {
         self.ordinary.front().is_some_and(|first| now.since(first.arrived) > self.window.target())
     }
 
@@ -288,12 +288,12 @@ impl Backlog {
         self.has(request) || self.registrations.contains(&(connection, request))
     }
 
-    /// Gives the place of a queued write to a later attempt. Returns the waiter of the earlier one, if it is queued.
+    /// Gives the queue position of a write to its retry. Returns the waiter of the earlier one, if it is queued.
     pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
-            let place = queue.binary_search_by_key(&number, |queued| queued.number).ok()?;
-            queue.get_mut(place)
+            let position = queue.binary_search_by_key(&number, |queued| queued.number).ok()?;
+            queue.get_mut(position)
         })?;
         queued.request.deadline = request.deadline;
         Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
@@ -303,16 +303,16 @@ impl Backlog {
     #[inline]
     pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, others: usize, mut request: Request) {
         let (size, connection) = (request.size(), request.waiter.connection());
-        request.is_urgent = (request.is_urgent || self.lets_pass(turn.now, size))
+        request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
             && connection.and_then(|connection| self.shares.get(&connection)).is_none_or(|used| *used < URGENT_SHARE);
-        if let Some(retry_after) = self.excess(turn.now, options, others, &request) {
-            if self.is_standing(turn.now) {
+        if let Some(retry_after) = self.overload_delay(turn.now, options, others, &request) {
+            if self.is_congested(turn.now) {
                 self.overloaded_until = turn.now + options.election_timeout.times(DELAY_MAX);
             }
             return shed(turn, request.waiter, retry_after);
         }
         if let Command::Request { payload, .. } = &mut request.command
-            && self.is_standing(turn.now)
+            && self.is_congested(turn.now)
             && size < WINDOW_MIN as usize
         {
             // It will wait, and must not keep the whole buffer in which it was received.
@@ -335,24 +335,24 @@ impl Backlog {
         queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, share });
     }
 
-    /// Whether a command of `size` bytes is so small among the queued ones that it may pass them at no cost.
+    /// Whether a command of `size` bytes is so small among the queued ones that it may bypass them at no cost.
     #[inline]
-    fn lets_pass(&self, now: Time, size: usize) -> bool {
-        self.is_standing(now)
-            && size < LARGE
-            && size * PASSING_RATIO * self.len() <= self.bytes
-            && self.urgent.len() < PASSING_MAX
+    fn may_bypass(&self, now: Time, size: usize) -> bool {
+        self.is_congested(now)
+            && size < LARGE_PAYLOAD_BYTES
+            && size * BYPASS_RATIO * self.len() <= self.bytes
+            && self.urgent.len() < BYPASS_MAX
     }
 
     /// The time after which the queue may have room for a request; `None` if it has room now.
     #[inline]
-    fn excess(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
+    fn overload_delay(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
         // Ordinary commands cannot take the room of urgent ones.
         let is_full = match request.is_urgent {
             true => self.urgent.len() >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX + QUEUE_BYTES_MAX / 16,
             false => self.len() + others >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
         };
-        let is_overloaded = self.is_standing(now) || now < self.overloaded_until && !self.ordinary.is_empty();
+        let is_overloaded = self.is_congested(now) || now < self.overloaded_until && !self.ordinary.is_empty();
         if request.is_urgent || !is_overloaded {
             return is_full.then_some(Span::ZERO);
         }
@@ -434,10 +434,10 @@ impl Backlog {
             return 0;
         }
         let free = self.window.limit(turn.now).saturating_sub(self.window.in_flight());
-        let (most, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
+        let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
         loop {
             self.expire_first(turn);
-            let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.size() <= most;
+            let fits = |queued: &mut Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
             let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
             let Some(queued) = next else { break };
             bytes += queued.request.size();
@@ -477,7 +477,7 @@ impl Backlog {
 
     // ---- Removal.
 
-    /// Refuses expired commands, until the first ordinary one is not.
+    /// Refuses the expired commands at the front of the ordinary queue.
     #[inline]
     pub(super) fn expire_first(&mut self, turn: &mut Turn) {
         while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
@@ -503,19 +503,19 @@ impl Backlog {
         self.remove(|_| true, |waiter| refuse(turn, waiter, Refusal::NotLeader { leader }));
     }
 
-    fn remove(&mut self, goes: impl Fn(&Queued) -> bool, mut gone: impl FnMut(Waiter)) {
-        if !self.urgent.iter().chain(&self.ordinary).any(&goes) {
+    fn remove(&mut self, should_remove: impl Fn(&Queued) -> bool, mut on_removed: impl FnMut(Waiter)) {
+        if !self.urgent.iter().chain(&self.ordinary).any(&should_remove) {
             return;
         }
         let mut queues = [core::mem::take(&mut self.urgent), core::mem::take(&mut self.ordinary)];
         for queue in &mut queues {
             queue.retain(|queued| {
-                if goes(queued) {
+                if should_remove(queued) {
                     self.release(queued);
                     self.finish(&queued.request.waiter);
-                    gone(queued.request.waiter);
+                    on_removed(queued.request.waiter);
                 }
-                !goes(queued)
+                !should_remove(queued)
             });
         }
         [self.urgent, self.ordinary] = queues;
@@ -548,6 +548,8 @@ pub(super) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
         Waiter::Client { connection, request, .. } => {
             turn.out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
         }
-        Waiter::Forwarder { node, nonce, place, .. } => forwarding::tell_refusal(turn, node, nonce, place, &refusal),
+        Waiter::Forwarder { node, nonce, position, .. } => {
+            forwarding::report_refusal(turn, node, nonce, position, &refusal)
+        }
     }
 }

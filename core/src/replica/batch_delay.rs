@@ -9,7 +9,7 @@
 //!   batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
 //!   spread. After a long pause, the first client is assumed to be alone.
 //! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
-//!   clients do not come, a request took half as long again; between distant members the cost is next to nothing.
+//!   clients do not come, the latency of a request grows by half; between distant members the cost is negligible.
 //!
 //! This file affects when a batch is proposed, never which one.
 
@@ -17,53 +17,54 @@ use crate::time::{Span, Time};
 
 /// The longest delay of a batch.
 const DELAY_MAX: Span = Span::millis(1);
-/// A client that continues sends its next request within this time.
-const AGAIN: Span = Span::millis(10);
+/// An active client sends its next request within this time.
+const THINK_TIME_MAX: Span = Span::millis(10);
 /// The highest concurrency is remembered for one to two times this many batches.
-const ERA: usize = 16;
+const PERIOD: usize = 16;
 /// Weight of the running average against one new measurement.
-const INERTIA: u64 = 7;
+const AVERAGE_WEIGHT: u64 = 7;
 
 /// Recent concurrency, and recent time from proposal to execution.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BatchDelay {
-    /// Maximum number of requests in progress at once, in the last era and in this one.
+    /// Maximum number of requests in progress at once, in the last period and in this one.
     peaks: [usize; 2],
-    /// Batches proposed in this era.
+    /// Batches proposed in this period.
     batches: usize,
     /// Running average of the time from proposal to execution.
-    usual: Span,
+    average_latency: Span,
     /// When the last batch was executed.
-    answered: Time,
+    last_executed: Time,
 }
 
 impl BatchDelay {
-    /// A request has arrived; `under_way` requests are now in progress.
-    pub(super) fn arrived(&mut self, now: Time, under_way: usize) {
-        if under_way == 1 && now.since(self.answered) > AGAIN {
+    /// A request has arrived; `in_flight` requests are now in progress.
+    pub(super) fn arrived(&mut self, now: Time, in_flight: usize) {
+        if in_flight == 1 && now.since(self.last_executed) > THINK_TIME_MAX {
             self.peaks = [0; 2];
         }
-        self.peaks[1] = self.peaks[1].max(under_way);
+        self.peaks[1] = self.peaks[1].max(in_flight);
     }
 
     /// A batch is proposed.
     pub(super) fn proposed(&mut self) {
         self.batches += 1;
-        if self.batches == ERA {
+        if self.batches == PERIOD {
             (self.peaks, self.batches) = ([self.peaks[1], 0], 0);
         }
     }
 
     /// A batch was executed `span` after its proposal.
     pub(super) fn executed(&mut self, now: Time, span: Span) {
-        self.answered = now;
-        self.usual = Span((self.usual.0.saturating_mul(INERTIA).saturating_add(span.0)) / (INERTIA + 1));
+        self.last_executed = now;
+        self.average_latency =
+            Span((self.average_latency.0.saturating_mul(AVERAGE_WEIGHT).saturating_add(span.0)) / (AVERAGE_WEIGHT + 1));
     }
 
-    /// How long a batch waits for more requests while `under_way` are in progress.
-    pub(super) fn delay(&self, under_way: usize) -> Span {
-        let none_is_missing = under_way >= self.peaks[0].max(self.peaks[1]);
-        if none_is_missing { Span::ZERO } else { DELAY_MAX.min(Span(self.usual.0 / 2)) }
+    /// How long a batch waits for more requests while `in_flight` are in progress.
+    pub(super) fn delay(&self, in_flight: usize) -> Span {
+        let none_is_missing = in_flight >= self.peaks[0].max(self.peaks[1]);
+        if none_is_missing { Span::ZERO } else { DELAY_MAX.min(Span(self.average_latency.0 / 2)) }
     }
 }
 
@@ -74,8 +75,8 @@ mod tests {
     /// Batches of the given sizes, each with all requests in progress at once, that take 600 us each.
     fn after(batches: &[usize]) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
-        for under_way in batches {
-            batch_delay.arrived(Time::ZERO, *under_way);
+        for in_flight in batches {
+            batch_delay.arrived(Time::ZERO, *in_flight);
             batch_delay.proposed();
             batch_delay.executed(Time::ZERO, Span::micros(600));
         }
@@ -83,41 +84,41 @@ mod tests {
     }
 
     #[test]
-    fn a_single_client_never_waits() {
+    fn single_client_has_no_delay() {
         assert_eq!(after(&[1; 100]).delay(1), Span::ZERO);
     }
 
     #[test]
-    fn missing_clients_are_waited_for_half_as_long_as_a_batch_takes() {
+    fn delay_is_half_the_batch_latency() {
         let batch_delay = after(&[8; 100]);
         assert_eq!(batch_delay.delay(8), Span::ZERO);
         assert!(batch_delay.delay(7) > Span::micros(295) && batch_delay.delay(7) <= Span::micros(300));
     }
 
     #[test]
-    fn no_batch_waits_for_more_than_a_millisecond() {
+    fn delay_is_capped_at_one_millisecond() {
         let mut batch_delay = after(&[8; 100]);
         (0..100).for_each(|_| batch_delay.executed(Time::ZERO, Span::millis(80)));
         assert_eq!(batch_delay.delay(1), DELAY_MAX);
     }
 
     #[test]
-    fn a_past_peak_is_forgotten() {
+    fn peak_concurrency_expires() {
         let (mut batch_delay, mut batches) = (after(&[64; 100]), 0);
         while batch_delay.delay(1) > Span::ZERO {
             batch_delay.arrived(Time::ZERO, 1);
             batch_delay.proposed();
             batches += 1;
         }
-        assert!((ERA..=2 * ERA).contains(&batches), "{batches}");
+        assert!((PERIOD..=2 * PERIOD).contains(&batches), "{batches}");
     }
 
     #[test]
-    fn clients_answered_long_ago_are_not_waited_for() {
+    fn idle_period_resets_peak_concurrency() {
         let mut batch_delay = after(&[64; 100]);
-        batch_delay.arrived(Time::ZERO + AGAIN, 1);
+        batch_delay.arrived(Time::ZERO + THINK_TIME_MAX, 1);
         assert!(batch_delay.delay(1) > Span::ZERO);
-        batch_delay.arrived(Time::ZERO + AGAIN + Span::nanos(1), 1);
+        batch_delay.arrived(Time::ZERO + THINK_TIME_MAX + Span::nanos(1), 1);
         assert_eq!(batch_delay.delay(1), Span::ZERO);
     }
 }

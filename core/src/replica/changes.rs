@@ -1,13 +1,13 @@
-//! An operator's request to change the configuration, and the precautions of the leader that gets it.
+//! An operator's request to change the configuration, and the leader's checks of it.
 //!
-//! A leader refuses a change after which the cluster might stand still. Safety does not depend on that: a change that
-//! is committed anyway takes effect by the rules of [`super::epochs`], or has none.
+//! A leader refuses a change after which the cluster might become unavailable. Safety does not depend on that: a change
+//! that is committed anyway takes effect by the rules of [`super::epochs`], or has none.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
 //! A follower that [forwards](super::forwarding) a client's writes also forwards its changes. The leader checks them
 //! like those of its own clients.
-//! - *Duplicates.* The message names a view, and its leader takes each message once, by its nonce. It answers only
-//!   then, and no other node answers. So a refusal is final: no other copy can be accepted.
+//! - *Duplicates.* The message names a view, and its leader takes each message once, by its nonce. Only that first copy
+//!   is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
 //! - *Loss, or another leader.* Without an answer in two election timeouts, or when it learns of another view, the
 //!   follower reports that the outcome is unknown. It never sends the message again.
 //! - *Delay.* A change names its epoch, so a late one has no effect after any other change.
@@ -28,7 +28,7 @@ use alloc::{
     string::{String, ToString},
 };
 
-const UNDER_WAY: &str = "another change is under way";
+const CHANGE_IN_PROGRESS: &str = "another change is under way";
 
 /// A change that this follower has forwarded.
 #[derive(Clone, Debug)]
@@ -43,7 +43,7 @@ pub(super) struct SentChange {
 impl Replica {
     /// An operator asks for a change. If it is accepted, the leader proposes it next. Whether it takes effect shows in
     /// the configuration. With `force`, the new quorums may depend on a new disk.
-    pub fn change_asked(
+    pub fn change_requested(
         &mut self,
         turn: &mut Turn,
         client: (ConnectionId, u64),
@@ -56,7 +56,7 @@ impl Replica {
                 self.take_change(turn, &change, force).map_err(Refusal::NoChange)
             }
             None => Err(self.not_leader()),
-            Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(UNDER_WAY.to_string())),
+            Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
                 let nonce = (self.incarnation, self.forwards.next_number());
                 self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
@@ -99,15 +99,15 @@ impl Replica {
         }
     }
 
-    /// Lets this leader propose a change next, or says why not.
+    /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
     fn take_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
-        let stretch = self.log.history().ahead(self.log.commit_index());
-        if change.epoch == self.epoch() && stretch.is_result_of(change) {
+        let epoch_config = self.log.history().ahead(self.log.commit_index());
+        if change.epoch == self.epoch() && epoch_config.is_result_of(change) {
             // A repeated request.
             return Ok(());
         }
         let changed = self.check_change(self.role.leader(), change)?;
-        self.check_programs(&changed, change.level)?;
+        self.check_versions(&changed, change.level)?;
         let members = changed.quorums().members();
         if !members.contains(self.me) {
             return Err(match self.transfer_before_removal(turn, members) {
@@ -128,7 +128,7 @@ impl Replica {
             return Err("the leader is changing".to_string());
         }
         if leader.change.is_some() || self.boundary().is_some() || is_changing() {
-            return Err(UNDER_WAY.to_string());
+            return Err(CHANGE_IN_PROGRESS.to_string());
         }
         if change.epoch != self.epoch().next() {
             return Err(format!("epoch {} is in force, so {} cannot be the next one", self.epoch(), change.epoch));
@@ -143,13 +143,13 @@ impl Replica {
         Ok(changed)
     }
 
-    /// Checks that the members can read an entry of this level. One that is gone and is being removed need not.
-    fn check_programs(&self, changed: &Configuration, level: u32) -> Result<(), String> {
+    /// Checks that the members can read an entry of this level. A disconnected member that is being removed is exempt.
+    fn check_versions(&self, changed: &Configuration, level: u32) -> Result<(), String> {
         if level > self.options.level {
             return Err(format!("{} must not use level {level}: see `level` in its configuration", self.me));
         }
-        let concerned = changed.quorums().members().union(self.links.verified());
-        match concerned.iter().find(|id| self.links.is_older_than(*id, level)) {
+        let affected = changed.quorums().members().union(self.links.verified());
+        match affected.iter().find(|id| self.links.is_older_than(*id, level)) {
             Some(old) => Err(format!("the program of {old} is too old for this change; upgrade it first")),
             None => Ok(()),
         }
@@ -170,22 +170,22 @@ impl Replica {
             self.check_new_disk(now, leader, id, *disk)?;
             new.insert(id);
         }
-        let answers = |id: &NodeId| *id == self.me || new.contains(*id) || self.is_healthy(now, *id);
-        let answer: NodeSet = members.iter().filter(answers).collect();
+        let is_responsive = |id: &NodeId| *id == self.me || new.contains(*id) || self.is_healthy(now, *id);
+        let live: NodeSet = members.iter().filter(is_responsive).collect();
         let quorums = changed.quorums();
-        let suffice = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
-        if !suffice(answer) {
-            return Err(format!("only {answer} answer, and the new quorums would need more members"));
+        let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
+        if !has_quorums(live) {
+            return Err(format!("only {live} answer, and the new quorums would need more members"));
         }
-        match new.iter().find(|id| !force && !suffice(answer.without(*id))) {
+        match new.iter().find(|id| !force && !has_quorums(live.without(*id))) {
             Some(id) => Err(format!(
-                "only {answer} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
+                "only {live} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
             )),
             None => Ok(()),
         }
     }
 
-    /// Checks that a new disk is connected and up to date, and that the disk which it replaces is silent.
+    /// Checks that a new disk is connected and up to date, and that the disk which it replaces is unresponsive.
     fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
         if self.links.learners().all(|learner| learner != (id, disk)) {
             return Err(format!("disk {disk} is not connected as {id}"));
@@ -193,7 +193,7 @@ impl Replica {
         if !self.is_up_to_date(now, leader, id) {
             return Err(format!("disk {disk} is not up to date yet"));
         }
-        match self.links.voter(id).filter(|_| id == self.me || self.is_heard(leader, now, id)) {
+        match self.links.voter(id).filter(|_| id == self.me || self.acked_recently(leader, now, id)) {
             Some(before) => Err(format!("{id} answers, with disk {before}; stop that process first")),
             None => Ok(()),
         }
@@ -201,11 +201,11 @@ impl Replica {
 
     /// Whether a learner waits for a vote, and has everything that was committed one or two election timeouts ago.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
-        let lately = now - self.options.election_timeout;
-        self.links.standing(id).is_some_and(|(standing, at)| {
-            let is_close = leader.has_samples() && !leader.committed_before(standing.commit_index.next());
-            let has_all = standing.commit_index >= self.log.commit_index();
-            standing.wants_vote && standing.epoch == self.epoch() && at >= lately && (is_close || has_all)
+        let recent = now - self.options.election_timeout;
+        self.links.status(id).is_some_and(|(status, at)| {
+            let is_close = leader.has_samples() && !leader.committed_before(status.commit_index.next());
+            let has_all = status.commit_index >= self.log.commit_index();
+            status.wants_vote && status.epoch == self.epoch() && at >= recent && (is_close || has_all)
         })
     }
 }

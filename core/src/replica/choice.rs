@@ -33,7 +33,7 @@
 //! A promise may name a batch by its digest. The rule needs only views and digests, so it decides the same. The
 //! candidate then fetches the one batch that was decided, unless it has it ([`super::omitted`]).
 //!
-//! # Lying disks
+//! # Disks that ignore syncs
 //! A disk that reports syncs which it does not perform may forget an acceptance, and nothing reveals it. That is
 //! survived if any two quorums of the phases also share a member with an honest disk. But the proof needs what that
 //! member has accepted, and it may have compacted k away. Members therefore report the digests of the last batches that
@@ -99,9 +99,10 @@ pub fn decide(
     answers: &BTreeMap<NodeId, Answer>,
     fetched: Option<&Batch>,
 ) -> Decision {
-    let heard = || answers.iter().filter(|(node, answer)| answer.complete && quorums.members().contains(**node));
+    let complete_answers =
+        || answers.iter().filter(|(node, answer)| answer.complete && quorums.members().contains(**node));
     let entries: Vec<(NodeId, &PromiseEntry)> =
-        heard().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
+        complete_answers().filter_map(|(node, answer)| Some((*node, answer.entries.get(&k)?))).collect();
     let holders = |digest| -> NodeSet {
         let holds = |entry: &PromiseEntry| entry.acceptance().is_some_and(|(_, held)| held == digest);
         entries.iter().filter(|(_, entry)| holds(entry)).map(|(node, _)| *node).collect()
@@ -128,8 +129,8 @@ pub fn decide(
     let highest = accepted.chain(revealed).max_by_key(|(view, _)| *view);
     let u = highest.map_or(View::ZERO, |(view, _)| view);
     // Rule 3.
-    let mut hiding = quorums.members().difference(heard().map(|(node, _)| *node).collect());
-    for (node, answer) in heard() {
+    let mut hiding = quorums.members().difference(complete_answers().map(|(node, _)| *node).collect());
+    for (node, answer) in complete_answers() {
         let entry = answer.entries.get(&k);
         let lost = answer.loss && !entry.is_some_and(|entry| entry.certain);
         let above = entry.and_then(|entry| entry.unknown).is_some_and(|unknown| unknown.committed || unknown.view > u);
@@ -138,8 +139,8 @@ pub fn decide(
         }
     }
     // An index that any member knows committed is chosen. It is never filled with a no-op.
-    let chosen = heard().any(|(_, answer)| k <= answer.commit_index);
-    let compacted = heard().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
+    let chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
+    let compacted = complete_answers().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
     // If a member knows the digest of the committed batch, and nobody holds that batch, every other one is wrong.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
     let hides = is_lost || quorums.has_phase2_quorum(hiding);

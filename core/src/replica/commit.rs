@@ -33,15 +33,14 @@ const FETCH_ENTRIES: u64 = 256;
 /// Maximum payload bytes in one answer, unless a single entry is larger. Kept small so that answers do not delay new
 /// commits on the same link; catching up costs one round trip for each answer.
 const FETCH_BYTES: usize = 32 << 10;
-/// For how long a member that did not answer, or took long to report that it has nothing, is not asked first; in
-/// election timeouts.
-const SILENCE: u64 = 16;
-/// The longest wait for an answer, in election timeouts.
-const PATIENCE_MAX: u64 = 4;
+/// How long a silent member is skipped, in election timeouts.
+const SILENT_TIMEOUTS: u64 = 16;
+/// The maximum fetch timeout, in election timeouts.
+const FETCH_TIMEOUT_MAX: u64 = 4;
 
 /// What this replica knows to be chosen, and its request for the missing batches.
 #[derive(Clone, Debug)]
-pub(super) struct Learner {
+pub(super) struct CommitTracker {
     /// Everything up to here is chosen, whether or not the batches are here.
     commit_index: Index,
     /// The highest index known to be chosen.
@@ -50,23 +49,23 @@ pub(super) struct Learner {
     view_commit_index: (View, Index),
     fetch: Option<Fetch>,
     counter: u64,
-    /// Distance around the ring of [`Replica::neighbour`] up to which members had nothing to offer since the last
+    /// Distance around the ring of [`Replica::neighbour`] up to which members returned no entries since the last
     /// progress.
-    passed: u8,
+    ring_position: u8,
     /// Members that are not asked first: they did not answer, or took long to report that they have nothing.
     silent: NodeSet,
     /// When the first of them was added.
     silent_since: Time,
-    /// How long an answer may take, if longer than a retry interval. It is twice the time of the last answer, and
+    /// The fetch timeout, if longer than a retry interval. It is twice the time of the last answer, and
     /// doubles with each answer that came too late. Answers may be large and links slow: a replica that always asks
     /// elsewhere before an answer has arrived would discard it, and load the links with the same data for ever.
-    patience: Span,
+    fetch_timeout: Span,
 }
 
 #[derive(Clone, Debug)]
 struct Fetch {
     counter: u64,
-    asked: NodeId,
+    peer: NodeId,
     at: Time,
 }
 
@@ -78,7 +77,7 @@ pub(super) struct Incomplete {
     until: Option<Index>,
 }
 
-impl Learner {
+impl CommitTracker {
     pub(super) fn new(commit_index: Index) -> Self {
         Self {
             commit_index,
@@ -86,14 +85,14 @@ impl Learner {
             view_commit_index: (View::ZERO, Index::ZERO),
             fetch: None,
             counter: 0,
-            passed: 0,
+            ring_position: 0,
             silent: NodeSet::EMPTY,
             silent_since: Time::ZERO,
-            patience: Span::ZERO,
+            fetch_timeout: Span::ZERO,
         }
     }
 
-    /// Numbers the next requests from here on.
+    /// Raises the request counter to at least `number`.
     pub(super) fn number_from(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
@@ -104,30 +103,30 @@ impl Learner {
     }
 
     /// Records that `index` is chosen.
-    pub(super) fn hear_of(&mut self, index: Index) {
+    pub(super) fn note_chosen(&mut self, index: Index) {
         self.chosen = self.chosen.max(index);
     }
 
     /// The highest commit index seen in messages of `view`.
     pub(super) fn commit_index_of(&self, view: View) -> Index {
-        let (heard, commit_index) = self.view_commit_index;
-        if heard == view { commit_index } else { Index::ZERO }
+        let (last_view, commit_index) = self.view_commit_index;
+        if last_view == view { commit_index } else { Index::ZERO }
     }
 
     /// Records that everything up to `commit_index` is chosen.
-    pub(super) fn hear_of_all(&mut self, commit_index: Index) {
+    pub(super) fn note_commit_index(&mut self, commit_index: Index) {
         self.commit_index = self.commit_index.max(commit_index);
-        self.hear_of(commit_index);
+        self.note_chosen(commit_index);
     }
 
-    /// Ends a request to `peer` that was answered by something else than entries.
+    /// Ends a request to `peer` that was answered by a message other than `Entries`.
     pub(super) fn forget_fetch_from(&mut self, peer: NodeId) {
-        self.fetch.take_if(|fetch| fetch.asked == peer);
+        self.fetch.take_if(|fetch| fetch.peer == peer);
     }
 
     /// The members that are not asked first. After a while they are tried again.
     fn silent_at(&mut self, now: Time, election_timeout: Span) -> NodeSet {
-        if now.since(self.silent_since) >= election_timeout.times(SILENCE) {
+        if now.since(self.silent_since) >= election_timeout.times(SILENT_TIMEOUTS) {
             self.silent = NodeSet::EMPTY;
         }
         self.silent
@@ -190,7 +189,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         if view >= self.promised {
-            self.hear_of_view(turn, from, view);
+            self.observe_view(turn, from, view);
         }
         if let Role::Leader(leader) = &mut self.role
             && leader.view == view
@@ -205,7 +204,7 @@ impl Replica {
         if entry.committed || index <= self.log.base() {
             return turn.ignore(Ignored::Duplicate);
         }
-        self.learner.hear_of(index);
+        self.commits.note_chosen(index);
         let held = entry.accepted.as_ref().filter(|_| entry.unknown.is_none());
         match held {
             Some((accepted, batch)) if *accepted >= view && batch.digest() == digest => {
@@ -232,13 +231,13 @@ impl Replica {
     }
 
     fn learn_commit_index_as(&mut self, turn: &mut Turn, view: View, commit_index: Index, how: Learned) {
-        let scanned = self.learner.commit_index_of(view);
+        let scanned = self.commits.commit_index_of(view);
         if commit_index <= scanned {
             return;
         }
-        self.learner.view_commit_index = (view, commit_index);
-        self.learner.commit_index = self.learner.commit_index.max(commit_index);
-        self.learner.hear_of(commit_index);
+        self.commits.view_commit_index = (view, commit_index);
+        self.commits.commit_index = self.commits.commit_index.max(commit_index);
+        self.commits.note_chosen(commit_index);
         let first = scanned.max(self.log.commit_index()).next();
         for at in first.0..=commit_index.0.min(self.log.last().0) {
             self.commit_if_accepted_in(turn, view, Index(at), how);
@@ -249,7 +248,7 @@ impl Replica {
 
     /// Handles a batch that arrives after the commit index that covers it.
     pub(super) fn commit_if_covered(&mut self, turn: &mut Turn, view: View, index: Index) {
-        if self.learner.view_commit_index.0 == view && index <= self.learner.view_commit_index.1 {
+        if self.commits.view_commit_index.0 == view && index <= self.commits.view_commit_index.1 {
             self.commit_if_accepted_in(turn, view, index, Learned::CommitIndex);
         }
         self.after_commit(turn);
@@ -267,7 +266,7 @@ impl Replica {
 
     /// Whether batches are missing that are known to be chosen.
     pub fn lacks_batches(&self) -> bool {
-        self.learner.chosen > self.log.commit_index()
+        self.commits.chosen > self.log.commit_index()
     }
 
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode another
@@ -276,30 +275,30 @@ impl Replica {
         let incomplete = self.incomplete.as_ref().is_some_and(|incomplete| incomplete.until.is_none());
         let missing = self.lacks_batches() || incomplete;
         // Fetched batches are journalled, so a replica with a slow disk fetches later.
-        if self.learner.fetch.is_some() || !missing || self.receives_snapshot() || turn.journal.is_behind() {
+        if self.commits.fetch.is_some() || !missing || self.receives_snapshot() || turn.journal.is_behind() {
             return;
         }
         if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
             return;
         }
         let from = self.log.commit_index().next();
-        let to = self.fetchable(turn, self.learner.chosen.max(from));
+        let to = self.fetchable(turn, self.commits.chosen.max(from));
         if to < from {
             return;
         }
         // The answer must not repeat a large batch that is here.
-        let is_here = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
-        let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_here).map_or(to, |at| Index(at - 1));
+        let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
+        let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_held).map_or(to, |at| Index(at - 1));
         // The leader has to see whether a learner is up to date.
-        let goes_around = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
-        let peer = if goes_around { self.neighbour(turn.now).unwrap_or(peer) } else { peer };
+        let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
+        let peer = if uses_ring { self.neighbour(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
             return;
         }
-        self.learner.counter += 1;
-        self.learner.fetch = Some(Fetch { counter: self.learner.counter, asked: peer, at: turn.now });
+        self.commits.counter += 1;
+        self.commits.fetch = Some(Fetch { counter: self.commits.counter, peer, at: turn.now });
         turn.note(Note::Fetching { from, to });
-        let nonce = (self.incarnation, self.learner.counter);
+        let nonce = (self.incarnation, self.commits.counter);
         turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to });
     }
 
@@ -312,55 +311,55 @@ impl Replica {
     /// sends a batch to one of them, and it travels on around the ring. A member that finds nothing reaches the leader
     /// in the end.
     fn neighbour(&mut self, now: Time) -> Option<NodeId> {
-        let within_reach = self.sources();
-        let answering = within_reach.difference(self.learner.silent_at(now, self.options.election_timeout));
+        let reachable = self.sources();
+        let answering = reachable.difference(self.commits.silent_at(now, self.options.election_timeout));
         let step = |node: &NodeId| ring_step(self.me, *node);
-        let further = answering.iter().filter(|node| step(node) > self.learner.passed).min_by_key(step);
+        let further = answering.iter().filter(|node| step(node) > self.commits.ring_position).min_by_key(step);
         further.or_else(|| {
-            (self.learner.silent, self.learner.passed) = (NodeSet::EMPTY, 0);
-            within_reach.iter().min_by_key(step)
+            (self.commits.silent, self.commits.ring_position) = (NodeSet::EMPTY, 0);
+            reachable.iter().min_by_key(step)
         })
     }
 
-    /// `node` had nothing to offer, or did not answer. The next request goes to the member after it.
-    fn pass_by(&mut self, node: NodeId) {
-        self.learner.passed = ring_step(self.me, node);
+    /// `node` returned no entries, or did not answer. The next request goes to the member after it.
+    fn advance_ring(&mut self, node: NodeId) {
+        self.commits.ring_position = ring_step(self.me, node);
     }
 
-    /// Stops asking `node` first for a while. Otherwise the missing batches pile up during each wait, and the answer
-    /// then overloads the link of the member that has them.
-    fn pass_over(&mut self, node: NodeId, now: Time) {
-        if self.learner.silent == NodeSet::EMPTY {
-            self.learner.silent_since = now;
+    /// Skips `node` for [`SILENT_TIMEOUTS`] election timeouts. Otherwise the missing batches pile up during each wait,
+    /// and the answer then overloads the link of the member that has them.
+    fn mark_silent(&mut self, node: NodeId, now: Time) {
+        if self.commits.silent == NodeSet::EMPTY {
+            self.commits.silent_since = now;
         }
-        self.learner.silent.insert(node);
+        self.commits.silent.insert(node);
     }
 
-    /// Repeats an unanswered request to another member.
+    /// Retries a fetch that has timed out, at another member.
     pub(super) fn retry_fetch(&mut self, turn: &mut Turn) {
-        let last = self.learner.fetch.as_ref().map(|fetch| fetch.asked);
-        let patience = self.learner.patience.max(self.retry_interval());
-        let late = self.learner.fetch.as_ref().filter(|fetch| turn.now.since(fetch.at) >= patience);
-        if late.map(|fetch| (fetch.asked, fetch.at)).is_some_and(|(peer, at)| !self.may_be_under_way(turn, peer, at)) {
-            self.learner.fetch = None;
+        let last = self.commits.fetch.as_ref().map(|fetch| fetch.peer);
+        let fetch_timeout = self.commits.fetch_timeout.max(self.retry_interval());
+        let late = self.commits.fetch.as_ref().filter(|fetch| turn.now.since(fetch.at) >= fetch_timeout);
+        if late.map(|fetch| (fetch.peer, fetch.at)).is_some_and(|(peer, at)| !self.may_be_in_flight(turn, peer, at)) {
+            self.commits.fetch = None;
             if let Some(silent) = last {
-                self.pass_over(silent, turn.now);
-                self.pass_by(silent);
+                self.mark_silent(silent, turn.now);
+                self.advance_ring(silent);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
         let incomplete = self.incomplete.as_ref().is_some_and(|incomplete| incomplete.until.is_none());
-        let within_reach = self.sources();
-        let answering = within_reach.difference(self.learner.silent_at(turn.now, self.options.election_timeout));
+        let reachable = self.sources();
+        let answering = reachable.difference(self.commits.silent_at(turn.now, self.options.election_timeout));
         let leader = self.following.filter(|leader| *leader != self.me && (incomplete || answering.contains(*leader)));
-        let next = || next_after(answering, last).or_else(|| next_after(within_reach, last));
+        let next = || next_after(answering, last).or_else(|| next_after(reachable, last));
         if let Some(peer) = leader.or_else(next) {
             self.fetch_if_missing(turn, peer);
         }
-        self.measure_own_loss(turn);
+        self.set_own_repair_target(turn);
     }
 
-    pub(super) fn fetch_asked(
+    pub(super) fn fetch_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -405,19 +404,20 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<(Index, Batch)>,
     ) {
-        self.learner.silent = self.learner.silent.without(from);
-        let longest = self.options.election_timeout.times(PATIENCE_MAX);
-        let fetch = self.learner.fetch.as_ref();
-        let asked = fetch.filter(|fetch| nonce == (self.incarnation, fetch.counter) && fetch.asked == from);
-        let Some(took) = asked.map(|fetch| turn.now.since(fetch.at)) else {
+        self.commits.silent = self.commits.silent.without(from);
+        let longest = self.options.election_timeout.times(FETCH_TIMEOUT_MAX);
+        let fetch = self.commits.fetch.as_ref();
+        let pending = fetch.filter(|fetch| nonce == (self.incarnation, fetch.counter) && fetch.peer == from);
+        let Some(took) = pending.map(|fetch| turn.now.since(fetch.at)) else {
             if nonce.0 == self.incarnation {
-                self.learner.patience = self.learner.patience.max(self.retry_interval()).times(2).min(longest);
+                self.commits.fetch_timeout =
+                    self.commits.fetch_timeout.max(self.retry_interval()).times(2).min(longest);
             }
             return turn.ignore(Ignored::Unasked);
         };
-        self.learner.fetch = None;
-        let slow = took > self.learner.patience.max(self.options.heartbeat);
-        self.learner.patience = took.times(2).min(longest);
+        self.commits.fetch = None;
+        let slow = took > self.commits.fetch_timeout.max(self.options.heartbeat);
+        self.commits.fetch_timeout = took.times(2).min(longest);
         if let Role::Leader(leader) = &self.role
             && entries
                 .iter()
@@ -435,18 +435,18 @@ impl Replica {
             && view.node == from
             && view >= self.promised
         {
-            self.measure_loss(commit_index);
+            self.set_repair_target(commit_index);
         }
         self.after_commit(turn);
         if self.log.commit_index() > before {
-            self.learner.passed = 0;
+            self.commits.ring_position = 0;
             self.catch_up(turn, from);
             self.fetch_if_missing(turn, from);
             self.conclude_promises(turn);
         } else {
-            self.pass_by(from);
+            self.advance_ring(from);
             if slow {
-                self.pass_over(from, turn.now);
+                self.mark_silent(from, turn.now);
             }
         }
     }
@@ -457,17 +457,17 @@ impl Replica {
     /// leader with an open window, asked for in this incarnation. Each lost record was proposed by that leader, or by a
     /// leader of an earlier view whose commit index at the time lies within this leader's recovered range. So it is at
     /// most one window above `commit_index`.
-    fn measure_loss(&mut self, commit_index: Index) {
+    fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete {
             incomplete.until.get_or_insert(commit_index.plus(window));
         }
     }
 
-    fn measure_own_loss(&mut self, turn: &mut Turn) {
+    fn set_own_repair_target(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
         if matches!(&self.role, Role::Leader(leader) if leader.opened) {
-            self.measure_loss(commit_index);
+            self.set_repair_target(commit_index);
             let until = self.incomplete_until();
             if let Role::Leader(leader) = &mut self.role {
                 leader.fill_until(until);

@@ -1,16 +1,16 @@
-//! Links that carry bulk data: bytes as a sign of life, and the question whether an answer is still under way (`Probe`,
-//! `ProbeAck`).
+//! Congested links: bulk data counts as a liveness signal, and probes detect whether an answer is still in flight
+//! (`Probe`, `ProbeAck`).
 //!
 //! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
 //! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica repeats no
 //! request with a large answer. It sends a `Probe` instead. The `ProbeAck` travels in the bulk lane, behind every batch
 //! and every answer that the peer has sent before. Only an answer that has not arrived by then is lost.
 //!
-//! A heartbeat overtakes batches, so a follower may hear that a batch is committed while it is on its way. The same
-//! probe tells which batches to fetch.
+//! A heartbeat overtakes batches, so a follower may hear that a batch is committed while the batch is in flight. The
+//! same probe tells which batches to fetch.
 //!
 //! # Why it is safe
-//! All of this only delays: a repetition, an election, a leader's resignation. It grants no lease and confirms no read,
+//! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
 //! because both need the acknowledgement of a numbered heartbeat. Bytes do not prove that their sender still leads or
 //! follows, so they count only for [`GRACE`] election timeouts after the last message that did.
 
@@ -23,21 +23,21 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// For how long bytes stand in for messages, in election timeouts.
+/// How long bulk data counts as contact with a peer, in election timeouts.
 const GRACE: u64 = 16;
 
 /// The links on which bulk data has moved since they came up.
-pub(super) type Transfers = BTreeMap<NodeId, Transfer>;
+pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Transfer {
+pub(super) struct BulkTransfer {
     /// When bulk data last moved.
     moved: Time,
     /// When the last probe was sent, until it is answered.
     probed: Option<Time>,
     /// Answers to requests before this time have arrived, or are lost.
     drained: Time,
-    /// The same for the batches up to this index.
+    /// The batches up to this index have arrived, or are lost.
     delivered: Index,
 }
 
@@ -49,7 +49,7 @@ impl Replica {
         }
         let (now, grace) = (turn.now, self.grace());
         self.transfers.entry(peer).or_default().moved = now;
-        self.moved = Some(now);
+        self.bulk_activity_at = Some(now);
         match &mut self.role {
             Role::Leader(leader) => {
                 if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received) < grace) {
@@ -58,7 +58,7 @@ impl Replica {
             }
             Role::Follower if self.following == Some(peer) && now < self.trusted_until => {
                 self.contact = now;
-                self.put_off_election(turn);
+                self.reset_election_timer(turn);
             }
             Role::Candidate(candidate) if candidate.fetches_from(peer) || candidate.awaits(peer, now - grace) => {
                 self.extend_candidacy(turn);
@@ -72,26 +72,26 @@ impl Replica {
     }
 
     /// The state of the link to `peer`, if bulk data has moved on it within an election timeout.
-    fn transfer(&self, now: Time, peer: NodeId) -> Option<&Transfer> {
+    fn transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
         self.transfers.get(&peer).filter(|transfer| now.since(transfer.moved) < self.options.election_timeout)
     }
 
     /// Whether this replica lacks chosen batches, and a link was too slow for them before the leader fell silent.
     pub(super) fn is_far_behind(&self, now: Time) -> bool {
-        let lately = self.options.election_timeout.times(3);
-        self.lacks_batches() && self.moved.is_some_and(|at| now.since(at) < lately)
+        let recent = self.options.election_timeout.times(3);
+        self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < recent)
     }
 
-    /// Whether the answer to a request sent at `asked` may be on its way. If so, a probe finds out.
-    pub(super) fn may_be_under_way(&mut self, turn: &mut Turn, peer: NodeId, asked: Time) -> bool {
-        let may_be = self.transfer(turn.now, peer).is_some_and(|transfer| transfer.drained <= asked);
+    /// Whether the answer to a request sent at `requested_at` may be in flight. If so, a probe finds out.
+    pub(super) fn may_be_in_flight(&mut self, turn: &mut Turn, peer: NodeId, requested_at: Time) -> bool {
+        let may_be = self.transfer(turn.now, peer).is_some_and(|transfer| transfer.drained <= requested_at);
         if may_be {
             self.probe(turn, peer);
         }
         may_be
     }
 
-    /// The last chosen index whose batch is not on its way from the leader. If no missing batch is below it, a probe
+    /// The last chosen index whose batch is not in flight from the leader. If no missing batch is below it, a probe
     /// finds a later one.
     pub(super) fn fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.following.filter(|_| self.links.votes());
@@ -100,8 +100,8 @@ impl Replica {
             return chosen;
         };
         let delivered = transfer.delivered.min(chosen);
-        // Each answer leads here again, so a probe must have a later index to ask about.
-        if delivered <= self.log.commit_index() && transfer.delivered < self.learner.chosen() {
+        // Each `ProbeAck` calls this function again, so a probe must have a later index to ask about.
+        if delivered <= self.log.commit_index() && transfer.delivered < self.commits.chosen() {
             self.probe(turn, leader);
         }
         delivered
@@ -112,7 +112,7 @@ impl Replica {
         let transfer = self.transfers.entry(peer).or_default();
         if transfer.probed.is_none_or(|at| turn.now.since(at) >= interval) {
             transfer.probed = Some(turn.now);
-            let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.learner.chosen() };
+            let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.chosen() };
             turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
         }
     }
@@ -122,7 +122,7 @@ impl Replica {
         let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
         transfer.probed.take_if(|at| *at <= probe.sent);
         transfer.drained = transfer.drained.max(probe.sent.min(turn.now));
-        transfer.delivered = transfer.delivered.max(probe.chosen.min(self.learner.chosen()));
+        transfer.delivered = transfer.delivered.max(probe.chosen.min(self.commits.chosen()));
         if self.following == Some(from) {
             self.fetch_if_missing(turn, from);
         }

@@ -15,7 +15,7 @@
 //! The leader keeps a proposal in its window until it is chosen. If a delegate takes too long, it is suspected for a
 //! while, and the *same* proposal goes to the next delegate, and finally to the leader itself. So a failed delegate
 //! costs time, never an index. In thrifty mode only a quorum is asked first, namely the reachable members with the
-//! lowest latency ([`super::latency`]). From the first repetition on, every member is asked. A member that was left out
+//! lowest latency ([`super::latency`]). From the first retry on, every member is asked. A member that was left out
 //! learns from the commit index that it lacks an entry, and fetches it.
 
 use super::{
@@ -69,7 +69,7 @@ struct Delegation {
     /// Members whose acceptance is durable.
     accepted: NodeSet,
     /// The members asked first; `None` if all were asked.
-    asked: Option<NodeSet>,
+    targets: Option<NodeSet>,
     sent: Time,
     resent: u32,
     copies: Copies,
@@ -96,8 +96,8 @@ impl Replica {
                 leader.delegated += 1;
                 let turn = leader.delegated;
                 let delegates: NodeSet = self.delegates(now).take(usize::from(most)).collect();
-                let place = turn.checked_rem(delegates.len() as u64);
-                place.and_then(|place| delegates.iter().nth(place as usize))
+                let position = turn.checked_rem(delegates.len() as u64);
+                position.and_then(|position| delegates.iter().nth(position as usize))
             }
         };
         next.unwrap_or(self.me)
@@ -142,54 +142,54 @@ impl Replica {
 
     /// Whether a member is likely to answer. A leader judges by its acknowledgements, a delegate by the link alone.
     pub(super) fn is_healthy(&self, now: Time, node: NodeId) -> bool {
-        let heard = match &self.role {
-            Role::Leader(leader) => self.is_heard(leader, now, node),
+        let is_responsive = match &self.role {
+            Role::Leader(leader) => self.acked_recently(leader, now, node),
             _ => true,
         };
-        heard && self.links.verified().contains(node)
+        is_responsive && self.links.verified().contains(node)
     }
 
-    pub(super) fn is_heard(&self, leader: &Leader, now: Time, node: NodeId) -> bool {
-        let patience = self.options.heartbeat.times(HEALTHY_BEATS);
-        let lately = |at: Time| now.since(at) < patience;
-        lately(leader.since) || leader.acks.get(&node).is_some_and(|ack| lately(ack.at))
+    pub(super) fn acked_recently(&self, leader: &Leader, now: Time, node: NodeId) -> bool {
+        let timeout = self.options.heartbeat.times(HEALTHY_BEATS);
+        let is_recent = |at: Time| now.since(at) < timeout;
+        is_recent(leader.since) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.at))
     }
 
     // ---- Leader and delegate: when a proposal is late.
 
     /// Schedules a check for the time when a proposal sent now would be late.
-    pub(super) fn watch(&mut self, now: Time) {
-        let due = now + self.latency().patience(&self.options);
+    pub(super) fn arm_overdue_timer(&mut self, now: Time) {
+        let due = now + self.latency().retry_timeout(&self.options);
         self.timers[Timer::Overdue] = self.timers[Timer::Overdue].min(due);
     }
 
-    /// Repeats late proposals, and schedules the next check.
+    /// Retransmits late proposals, and schedules the next check.
     pub(super) fn retry_late(&mut self, turn: &mut Turn) {
         self.retry_proposals(turn);
         self.retry_delegations(turn);
         let me = self.me;
         let running = self.delegations.running.values();
-        let running = running.filter(|running| running.resent == 0 && running.asked.is_some());
+        let running = running.filter(|running| running.resent == 0 && running.targets.is_some());
         let running = running.map(|running| running.sent);
         let proposed = match &self.role {
             Role::Leader(leader) => Some(&leader.window),
             _ => None,
         };
         let proposed = proposed.into_iter().flat_map(Window::waiting).map(|(_, slot)| slot);
-        let proposed = proposed.filter(|slot| slot.resent == 0 && (slot.asked.is_some() || slot.coordinator != me));
+        let proposed = proposed.filter(|slot| slot.resent == 0 && (slot.targets.is_some() || slot.coordinator != me));
         let sent = running.chain(proposed.map(|slot| slot.sent));
-        // A proposal that is late but not repeated yet waits for the regular retry timer.
-        let patience = self.latency().patience(&self.options);
-        let due = sent.map(|sent| sent + patience).filter(|due| *due > turn.now).min();
+        // A proposal that is late but not retransmitted yet waits for the regular retry timer.
+        let retry_timeout = self.latency().retry_timeout(&self.options);
+        let due = sent.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
         self.timers[Timer::Overdue] = due.unwrap_or(Time::NEVER);
     }
 
     // ---- Leader and delegate: the peers to ask.
 
-    /// The members to send an `Accept` to first; `None` means all. Members in `sure` have the batch and accept it
+    /// The members to send an `Accept` to first; `None` means all. Members in `holders` have the batch and accept it
     /// anyway.
     #[inline]
-    pub(super) fn first_asked(&self, now: Time, index: Index, sure: NodeSet) -> Option<NodeSet> {
+    pub(super) fn initial_acceptors(&self, now: Time, index: Index, holders: NodeSet) -> Option<NodeSet> {
         let is_thrifty = match (self.options.thrifty, &self.role) {
             (Thrifty::On, _) => true,
             (Thrifty::Auto, Role::Leader(leader)) => index > leader.recovered && leader.adaptive_thrifty.applies(index),
@@ -197,18 +197,18 @@ impl Replica {
         };
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
         let is_thrifty = is_thrifty && self.boundary().is_none() && !self.is_overloaded_by_forwards(now);
-        is_thrifty.then(|| self.sufficient_acceptors(now, sure))
+        is_thrifty.then(|| self.sufficient_acceptors(now, holders))
     }
 
     /// Whether followers forward more than this leader can commit. Their answers then wait behind their commands and
-    /// seem late. A leader that relied on a delegate or on a few acceptors would turn to others for most batches.
+    /// seem late. A leader that relied on a delegate or on a few acceptors would fall back to others for most batches.
     fn is_overloaded_by_forwards(&self, now: Time) -> bool {
-        self.options.participant == Participant::Forward && self.requests.backlog.is_standing(now)
+        self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
 
-    fn sufficient_acceptors(&self, now: Time, sure: NodeSet) -> NodeSet {
+    fn sufficient_acceptors(&self, now: Time, holders: NodeSet) -> NodeSet {
         let quorums = self.configuration.quorums();
-        let mut quorum = sure;
+        let mut quorum = holders;
         for (_, node) in self.by_latency(now) {
             if quorums.has_phase2_quorum(quorum) {
                 break;
@@ -216,15 +216,15 @@ impl Replica {
             quorum = quorum.with(node);
         }
         if !quorums.has_phase2_quorum(quorum) {
-            return self.others().difference(sure);
+            return self.others().difference(holders);
         }
         // In a quorum system that does not just count, the last member added may make an earlier one superfluous.
-        for node in quorum.difference(sure).iter() {
+        for node in quorum.difference(holders).iter() {
             if quorums.has_phase2_quorum(quorum.without(node)) {
                 quorum = quorum.without(node);
             }
         }
-        quorum.difference(sure)
+        quorum.difference(holders)
     }
 
     // ---- The delegate.
@@ -244,15 +244,15 @@ impl Replica {
         // The leader sent the proposal again. Some acceptances may have been counted already.
         let known = running.get(&index).filter(|known| known.digest == digest);
         let accepted = known.map_or(NodeSet::EMPTY, |known| known.accepted);
-        let sure = accepted.with(me).with(from);
-        let asked = self.first_asked(turn.now, index, sure);
+        let holders = accepted.with(me).with(from);
+        let targets = self.initial_acceptors(turn.now, index, holders);
         let running = &mut self.delegations.running;
         let (sent, copies) = (turn.now, Copies::default());
-        running.insert(index, Delegation { digest, commit_index, accepted, asked, sent, resent: 0, copies });
-        if asked.is_some() {
-            self.watch(turn.now);
+        running.insert(index, Delegation { digest, commit_index, accepted, targets, sent, resent: 0, copies });
+        if targets.is_some() {
+            self.arm_overdue_timer(turn.now);
         }
-        let acceptors = asked.unwrap_or(self.others().difference(sure));
+        let acceptors = targets.unwrap_or(self.others().difference(holders));
         turn.send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
         self.store(turn, view, index, batch, me);
         self.learn_from_accept(turn, view, index, commit_index);
@@ -284,8 +284,8 @@ impl Replica {
         }
         self.delegations.running.remove(&index);
         turn.note(Note::Chosen { view, index, digest });
-        let told = if self.options.explicit_commit { self.others() } else { NodeSet::only(view.node) };
-        turn.send(told.without(self.me), PeerMessage::Chosen { view, index, digest });
+        let recipients = if self.options.explicit_commit { self.others() } else { NodeSet::only(view.node) };
+        turn.send(recipients.without(self.me), PeerMessage::Chosen { view, index, digest });
         let entry = self.log.at(index);
         let holds = |(accepted, batch): &(View, Batch)| *accepted == view && batch.digest() == digest;
         if entry.accepted.as_ref().is_some_and(holds) && entry.unknown.is_none() {
@@ -306,10 +306,10 @@ impl Replica {
         }
     }
 
-    /// Repeats late proposals to every member that has not accepted them.
+    /// Retransmits late proposals to every member that has not accepted them.
     pub(super) fn retry_delegations(&mut self, turn: &mut Turn) {
         let (view, me, others) = (self.promised, self.me, self.others());
-        let known = self.learner.commit_index_of(view).max(self.log.commit_index());
+        let known = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
         // Drops finished proposals. The leader knows everything up to its own commit index. It also learns without this
         // replica of the batches that are already committed here.
@@ -317,17 +317,17 @@ impl Replica {
             let held = log.at(*index).accepted.as_ref();
             *index > known && held.is_some_and(|(_, batch)| batch.digest() == running.digest)
         });
-        let (patience, interval) = (latency.patience(options), retry_interval(options));
+        let (retry_timeout, interval) = (latency.retry_timeout(options), retry_interval(options));
         let (now, running) = (turn.now, running.iter_mut());
         let late = running.filter(|(_, running)| {
-            let patience = if running.asked.is_some() { patience } else { interval };
-            is_late(now, running.sent, running.resent, patience, options)
+            let retry_timeout = if running.targets.is_some() { retry_timeout } else { interval };
+            is_late(now, running.sent, running.resent, retry_timeout, options)
         });
         for (&index, running) in late.take(RESEND_MAX) {
-            if let Some(asked) = running.asked.filter(|_| running.resent == 0) {
+            if let Some(targets) = running.targets.filter(|_| running.resent == 0) {
                 turn.note(Note::Widened { index });
                 latency.late_after(now.since(running.sent));
-                for late in asked.difference(running.accepted).iter() {
+                for late in targets.difference(running.accepted).iter() {
                     latency.suspect(late, now, options);
                 }
             }

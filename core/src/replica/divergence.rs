@@ -7,11 +7,11 @@
 //! index.
 //!
 //! Two hashes do not show which one is wrong. A majority of the members does, regardless of the quorum system. A
-//! replica that contradicts the leader and a majority is told so, checks its own checkpoint, and stops. A member counts
-//! toward that majority only if it agreed at that index or a later one, because it may have been damaged since an
-//! earlier one. A leader that can no longer have a majority on its side stops itself. With two members every difference
-//! ends like that, because nothing shows which one should continue. The comparison decides nothing else, so late, lost
-//! and repeated reports do no harm; the next one comes with the next heartbeat.
+//! replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
+//! counts toward that majority only if it agreed at that index or a later one, because it may have been damaged since
+//! an earlier one. A leader that can no longer have a majority on its side stops itself. With two members every
+//! difference stops the leader, because nothing shows which one should continue. The comparison decides nothing else,
+//! so late, lost and repeated reports do no harm; the next one comes with the next heartbeat.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -37,8 +37,8 @@ pub(super) struct Checkpoints {
 
 impl Checkpoints {
     fn at(&self, index: Index) -> Option<u64> {
-        let place = self.own.binary_search_by_key(&index, |(at, _)| *at).ok()?;
-        Some(self.own[place].1)
+        let position = self.own.binary_search_by_key(&index, |(at, _)| *at).ok()?;
+        Some(self.own[position].1)
     }
 }
 
@@ -54,7 +54,7 @@ impl Replica {
     }
 
     /// Drops all checkpoints, because a snapshot has replaced the state.
-    pub(super) fn forget_states(&mut self) {
+    pub(super) fn clear_checkpoints(&mut self) {
         self.checkpoints.own.clear();
     }
 
@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// Drops the results of an earlier leadership.
-    pub(super) fn compare_anew(&mut self) {
+    pub(super) fn reset_comparisons(&mut self) {
         self.checkpoints.compared.clear();
     }
 
@@ -90,7 +90,7 @@ impl Replica {
     }
 
     /// The leader reports that it and a majority had another state after `index`.
-    pub(super) fn told_of_divergence(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
+    pub(super) fn divergence_reported(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
         if self.following != Some(from) || matches!(self.role, Role::Leader(_)) {
             return turn.ignore(Ignored::OldView);
         }

@@ -3,7 +3,7 @@
 //! A change is an entry of the log that holds the next configuration
 //! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
 //! window of entries. The last of them is the *boundary* b. Then a new epoch begins, with views of its own, and so with
-//! an election among its own voters. In each epoch, this is the same protocol as without changes, on its own stretch of
+//! an election among its own voters. In each epoch, this is the same protocol as without changes, on its own range of
 //! the log. Quorums of different epochs need not intersect.
 //!
 //! # The rules
@@ -12,16 +12,16 @@
 //!    knows b. Therefore no leader of the old epoch proposes anything above b, however outdated it is.
 //! 2. *Entering* takes three steps, each durable before the next one begins: all entries up to b, or a snapshot of
 //!    them; a record that they are committed; the identity, with the new epoch and a promise of one of its views.
-//!    Meanwhile the replica answers the old epoch until the last step begins, and nobody while that is under way.
-//!    Afterwards it rejects the old epoch. So a replica that rejects an epoch can hand out all of it, as committed.
+//!    Meanwhile the replica answers the old epoch until the last step begins, and no epoch during that step.
+//!    Afterwards it rejects the old epoch. So a replica that rejects an epoch can serve all of it, as committed.
 //! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier one is rejected like any
 //!    message of an old view. One of a later epoch is not processed. It only proves that everything up to b is
 //!    committed, and the receiver fetches that. The latest `Prepare` is kept until the receiver has entered, because
 //!    the new epoch waits for its promise.
-//! 4. *The leader* tells everybody the commit index as soon as that reaches b, so that all enter together. It enters
+//! 4. *The leader* broadcasts the commit index as soon as that reaches b, so that all enter together. It enters
 //!    with a promise of its own first view, and asks for promises at once, without a pre-vote.
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, every confirmation of a read ends, and all reads
-//!    that are not answered yet are confirmed anew in the next epoch. Leases end with their epoch, both those held and
+//!    that are not answered yet are confirmed again in the next epoch. Leases end with their epoch, both those held and
 //!    those granted.
 //! 6. *Disks.* An epoch names its members and the one disk that votes for each, and a disk votes only in an epoch that
 //!    names it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That one
@@ -33,26 +33,26 @@
 //! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log up to there. Only
 //!   voters that have entered the epoch vote on them, and these hold everything before it. So a candidate never decides
 //!   an index of an earlier epoch: it starts above its commit index, and a replica that has lost an older entry fetches
-//!   that before it stands.
+//!   that before it campaigns.
 //! - *A new disk* has forgotten what the lost one accepted and promised. Both only matter in the old epoch, in which
 //!   the new disk does not vote. There the lost one counts as silent for ever, which quorums allow for.
 //! - *Crashes*: the identity alone says in which epoch a disk votes. A crash before it is durable leaves the disk in
 //!   the old epoch, where it enters again: nothing was promised in the new one. If power fails everywhere after that,
 //!   the second step tells the members that b is committed, although none may vote on it any more.
 //! - *Late, repeated and reordered messages* are of an earlier epoch, or of the same one, where the other rules apply.
-//! - *Other views at the same time*: a leader of the old epoch goes on until it hears of the new one. Its proposals are
-//!   not above b, and those up to b are committed already, so it can only propose the same batches.
-//! - *Reads at the old leader*: without delegates it is the first to know that b is committed, and stops to answer
-//!   reads. With delegates, a read waits for the last proposed index. That is b if the new epoch is at work, and there
+//! - *Other views at the same time*: a leader of the old epoch continues until it learns of the new one. Its proposals
+//!   are not above b, and those up to b are committed already, so it can only propose the same batches.
+//! - *Reads at the old leader*: without delegates it is the first to know that b is committed, and stops answering
+//!   reads. With delegates, a read waits for the last proposed index. That is b if the new epoch is active, and there
 //!   rule 5 applies. A quorum read asks a phase 1 quorum of the reader's epoch. One of those that answer has accepted
 //!   b, so the read waits for b as well.
 //!
 //! # Why it is live
 //! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If none has, none
 //! rejects the old epoch, and its voters finish it. There is one exception: the members that have entered all lose the
-//! same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of it. Then nobody can hand
-//! out that entry as committed, and nobody can commit it again. With `all-in` a single member is enough for that, if it
-//! fails before it has told the others that the epoch is over. Nothing false is served, but the cluster stands still.
+//! same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of it. Then nobody can serve
+//! that entry as committed, and nobody can commit it again. With `all-in` a single member is enough for that, if it
+//! fails before it has told the others that the epoch is over. Nothing false is served, but the cluster is unavailable.
 
 use super::{
     Replica, Role,
@@ -61,7 +61,7 @@ use super::{
 };
 use crate::{
     configuration::Configuration,
-    history::Stretch,
+    history::EpochConfiguration,
     ids::{Epoch, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
     journal::Entered,
@@ -69,8 +69,8 @@ use crate::{
     time::Time,
 };
 
-/// Number of bits in the number of a question below the epoch.
-const QUESTION_BITS: u32 = 40;
+/// Number of low bits of a request number. The bits above them hold the epoch.
+const REQUEST_NUMBER_BITS: u32 = 40;
 
 /// A replica's progress from its epoch to the next one.
 #[derive(Clone, Debug)]
@@ -85,15 +85,23 @@ pub(super) struct Epochs {
     pub(super) is_removed: bool,
     /// When a removed member stops.
     pub(super) leaves_at: Option<Time>,
-    /// The latest view that a peer has named, if its epoch was a later one.
-    heard: View,
+    /// The latest view of a later epoch seen in a peer's message.
+    latest_view: View,
     /// The latest `Prepare` of a later epoch: its sender, and the first index asked for.
-    kept: Option<(NodeId, View, Index)>,
+    deferred_prepare: Option<(NodeId, View, Index)>,
 }
 
 impl Epochs {
     pub(super) fn new(first: Index, is_removed: bool) -> Self {
-        Self { first, recording: None, entering: false, is_removed, leaves_at: None, heard: View::ZERO, kept: None }
+        Self {
+            first,
+            recording: None,
+            entering: false,
+            is_removed,
+            leaves_at: None,
+            latest_view: View::ZERO,
+            deferred_prepare: None,
+        }
     }
 }
 
@@ -132,20 +140,20 @@ impl Replica {
 
     /// Whether this replica may vote and ask for votes: its disk has a vote, and it is not between two epochs.
     #[inline]
-    pub(super) fn takes_part(&self) -> bool {
+    pub(super) fn participates(&self) -> bool {
         self.links.votes() && !self.epochs.entering && !self.epoch_is_over()
     }
 
     /// Whether this replica has the state and the entries that a leader needs. Entries of earlier epochs must be
     /// fetched, because the voters of this one cannot decide them.
-    pub(super) fn may_stand(&self) -> bool {
-        !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.takes_part()
+    pub(super) fn may_campaign(&self) -> bool {
+        !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.participates()
     }
 
     /// The peers to ask for committed entries.
     pub(super) fn sources(&self) -> NodeSet {
-        // The voters that this replica knows may all be gone, and it takes the present ones for learners.
-        let may_be_behind = !self.links.votes() || self.epochs.heard.epoch() > self.epoch();
+        // The voters that this replica knows may all be gone, and then the current voters look like learners.
+        let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
         let voters = self.links.verified();
         if may_be_behind || voters.is_empty() { self.links.known() } else { voters }
     }
@@ -162,7 +170,7 @@ impl Replica {
         self.index_requests.end_epoch();
         self.quorum_reads.ask_again();
         if matches!(self.role, Role::Leader(_)) {
-            self.beat(turn);
+            self.send_heartbeat(turn);
         }
         let commit_index = self.log.commit_index();
         self.recorded_commit_index = commit_index;
@@ -180,38 +188,40 @@ impl Replica {
             // Another epoch has ended meanwhile. Its end is recorded first.
             return;
         }
-        let Stretch { epoch, first, configuration, disks, .. } = next.clone();
+        let EpochConfiguration { epoch, first, configuration, disks, .. } = next.clone();
         let had_vote = self.links.votes() || self.epochs.is_removed;
         self.links.enter(configuration.quorums().members(), &disks);
         let is_removed = had_vote && !self.links.votes();
         (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
         let opening = View::first_of(epoch);
-        // If another member has stood in that epoch, this one has not led the last view of the old one.
-        let stands = matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.heard <= opening;
-        let view = if stands { View { round: opening.round + 1, node: self.me } } else { opening };
+        // If another member has campaigned in that epoch, this one has not led the last view of the old one.
+        let campaigns =
+            matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= opening;
+        let view = if campaigns { View { round: opening.round + 1, node: self.me } } else { opening };
         turn.journal.enter(view, Entered { first, draft: configuration.draft().clone(), disks, is_removed });
         self.configuration = configuration;
         (self.epochs.first, self.epochs.entering) = (first, true);
         self.grants = Grants::none();
         self.withheld.push(turn.journal, || Effect::EpochEntered);
         if let Role::Leader(leader) = &self.role
-            && stands
+            && campaigns
         {
             turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
-            self.interrupt_command(turn);
+            self.abort_requested_transfer(turn);
             // Requests that wait keep their clients.
-            self.stand(turn, view);
+            self.campaign(turn, view);
         } else {
             self.bind(turn, view);
             self.become_follower(turn, StepDown::HigherView);
         }
     }
 
-    /// Numbers this replica's questions by epoch. In an earlier epoch another disk may have asked some under the same
-    /// member id and incarnation, and a late answer must not be taken for one to this disk.
-    pub(super) fn number_questions(&mut self) {
-        let first = u64::from(self.epoch().0) << QUESTION_BITS;
-        self.learner.number_from(first);
+    /// Puts the epoch into the high bits of this replica's request numbers. In an earlier epoch another disk may have
+    /// sent requests under the same member id and incarnation, and a late answer must not be taken for one to this
+    /// disk.
+    pub(super) fn rebase_request_numbers(&mut self) {
+        let first = u64::from(self.epoch().0) << REQUEST_NUMBER_BITS;
+        self.commits.number_from(first);
         self.quorum_reads.number_from(first);
         self.index_requests.number_from(first);
         self.forwards.number_from(first);
@@ -220,14 +230,14 @@ impl Replica {
     /// The new epoch is durable: this replica votes in it from now on.
     pub(super) fn epoch_entered(&mut self, turn: &mut Turn) {
         self.epochs.entering = false;
-        self.number_questions();
+        self.rebase_request_numbers();
         let (epoch, first) = (self.epoch(), self.epochs.first);
         turn.note(Note::Entered { epoch, first });
         if !self.links.votes() {
-            // Nobody would answer the questions of these reads. Clients are referred to the leader.
+            // No peer answers the quorum reads of a learner. Clients are referred to the leader.
             self.give_up_quorum_reads(turn, Time::NEVER);
         }
-        if let Some((from, view, first)) = self.epochs.kept.take_if(|(_, view, _)| view.epoch() <= epoch)
+        if let Some((from, view, first)) = self.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
             && view.epoch() == epoch
             && self.links.votes()
             && self.links.is_verified(from)
@@ -253,44 +263,44 @@ impl Replica {
         self.links.votes() && self.links.is_verified(from) || message.concerns_commits()
     }
 
-    /// Handles a message of a later epoch, or one that does not count. Both may raise the commit index.
+    /// Handles a message of a later epoch, or one on a link where an end has no vote. Both may raise the commit index.
     #[cold]
-    pub(super) fn hear_aside(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    pub(super) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if self.is_ahead(message) {
-            self.hear_of_epoch(turn, from, message);
+            self.observe_later_epoch(turn, from, message);
         } else {
-            self.overhear(turn, from, message);
+            self.observe_without_vote(turn, from, message);
         }
     }
 
-    fn hear_of_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Prepare { view, from: first } = message
-            && self.epochs.kept.is_none_or(|(_, kept, _)| kept < *view)
+            && self.epochs.deferred_prepare.is_none_or(|(_, deferred_prepare, _)| deferred_prepare < *view)
         {
-            self.epochs.kept = Some((from, *view, *first));
+            self.epochs.deferred_prepare = Some((from, *view, *first));
         }
-        self.epochs.heard = self.epochs.heard.max(message.latest_view());
+        self.epochs.latest_view = self.epochs.latest_view.max(message.latest_view());
         self.catch_up(turn, from);
         turn.ignore(Ignored::NotRunning);
     }
 
     /// Fetches the rest of this epoch from `peer`, if a later one is known to exist.
     pub(super) fn catch_up(&mut self, turn: &mut Turn, peer: NodeId) {
-        if self.epochs.heard.epoch() <= self.epoch() || self.epoch_is_over() || self.has_lost_state() {
+        if self.epochs.latest_view.epoch() <= self.epoch() || self.epoch_is_over() || self.has_lost_state() {
             return;
         }
         // If the change is not committed here yet, it lies above the commit index, and the epoch ends a window later.
         let least = self.log.commit_index().plus(self.configuration.window());
-        self.learner.hear_of_all(self.boundary().unwrap_or(least));
+        self.commits.note_commit_index(self.boundary().unwrap_or(least));
         self.fetch_if_missing(turn, peer);
     }
 
-    /// Handles a message that does not count. A replica without a vote learns the commit index from it.
-    fn overhear(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    /// Handles a message on a link where an end has no vote. A replica without a vote learns the commit index from it.
+    fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
         if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {
-            // Only a disk with a vote speaks of a view of this epoch.
-            self.links.doubt(from);
+            // Only a disk with a vote sends a view of this epoch.
+            self.links.unverify(from);
         }
         let commit_index = match message {
             PeerMessage::Heartbeat { view, commit_index, .. } | PeerMessage::Accept { view, commit_index, .. }
@@ -300,10 +310,10 @@ impl Replica {
             }
             _ => return turn.ignore(Ignored::Unverified),
         };
-        self.put_off_election(turn);
-        // Clients are referred to it.
+        self.reset_election_timer(turn);
+        // Clients are referred to the sender.
         self.following = Some(from);
-        self.learner.hear_of_all(commit_index);
+        self.commits.note_commit_index(commit_index);
         self.fetch_if_missing(turn, from);
     }
 }

@@ -9,13 +9,13 @@
 //! refused or forwarded. Everything after that is the same, and equally safe.
 //!
 //! Commands wait in a [backlog](super::admission) as they do at the leader, so a narrow link to the leader builds no
-//! queue in which deadlines pass unseen. Urgent commands travel in messages of their own, which overtake the others.
+//! hidden queue in which requests time out. Urgent commands travel in messages of their own, which overtake the others.
 //!
 //! # Why clients get correct outcomes
 //! A `Forward` names a view, and the leader of that view takes each one at most once. So a command that this leader
 //! refuses for overload is *not done*: no other copy of the message can queue it.
 //!
-//! After any other trouble a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
+//! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
 //! when the leader does not take the message, when no index is reported or nothing is executed there in time, when this
 //! replica learns of another view, or when a different batch is executed at the reported index. A client that retries
 //! learns the result of its request: sessions remember it, and a command that was queued twice is executed once.
@@ -31,7 +31,7 @@ use crate::{
     batch::{Batch, BatchBuilder, Stamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet},
     interface::{Ignored, Note, Output},
-    message::{ForwardOutcome, ForwardTerms, PeerMessage, Refusal},
+    message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal},
     options::{Delegate, Options, Participant},
     time::{Span, Time},
 };
@@ -50,9 +50,9 @@ pub(super) struct Forwards {
     /// Number of the last `Forward` message in this incarnation.
     counter: u64,
     /// Sent commands that have no index yet, by the number of their message.
-    sent: BTreeMap<u64, Sent>,
+    sent: BTreeMap<u64, SentForward>,
     /// Commands with an index, by that index.
-    placed: BTreeMap<Index, Placed>,
+    proposed: BTreeMap<Index, ProposedForward>,
     /// Number of waiting clients in `sent` and `placed`.
     waiting: usize,
     /// Everything up to here has been executed.
@@ -62,7 +62,7 @@ pub(super) struct Forwards {
 }
 
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentForward {
     to: NodeId,
     at: Time,
     is_urgent: bool,
@@ -71,7 +71,7 @@ struct Sent {
 }
 
 #[derive(Clone, Debug)]
-struct Placed {
+struct ProposedForward {
     digest: Digest,
     /// When its index was reported first.
     at: Time,
@@ -81,11 +81,11 @@ struct Placed {
 
 impl Forwards {
     pub(super) fn new(options: &Options) -> Self {
-        let (backlog, sent, placed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
-        Self { backlog, counter: 0, sent, placed, waiting: 0, applied: Index::ZERO, change: None }
+        let (backlog, sent, proposed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
+        Self { backlog, counter: 0, sent, proposed, waiting: 0, applied: Index::ZERO, change: None }
     }
 
-    /// Numbers the next messages from here on.
+    /// Raises the message counter to at least `number`.
     pub(super) fn number_from(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
@@ -115,19 +115,23 @@ impl Forwards {
         }
     }
 
-    /// Removes the clients of sent commands for which `goes` holds, and returns them. It also gets the time since which
-    /// they wait for the next step, and their index if they have one.
-    fn remove(&mut self, goes: impl Fn(&Waiter, Time, Option<Index>) -> bool) -> Vec<Waiter> {
-        let mut gone = Vec::new();
-        for Sent { at, waiters, .. } in self.sent.values_mut() {
-            gone.extend(waiters.iter_mut().filter_map(|waiter| waiter.take_if(|waiter| goes(waiter, *at, None))));
+    /// Removes the clients of sent commands for which `should_remove` holds, and returns them. The predicate also gets
+    /// the start of the current wait, and the index if there is one.
+    fn remove(&mut self, should_remove: impl Fn(&Waiter, Time, Option<Index>) -> bool) -> Vec<Waiter> {
+        let mut removed = Vec::new();
+        for SentForward { at, waiters, .. } in self.sent.values_mut() {
+            removed.extend(
+                waiters.iter_mut().filter_map(|waiter| waiter.take_if(|waiter| should_remove(waiter, *at, None))),
+            );
         }
-        self.placed.retain(|index, Placed { at, waiters, .. }| {
-            gone.extend(waiters.extract_if(.., |(_, waiter)| goes(waiter, *at, Some(*index))).map(|(_, it)| it));
+        self.proposed.retain(|index, ProposedForward { at, waiters, .. }| {
+            removed.extend(
+                waiters.extract_if(.., |(_, waiter)| should_remove(waiter, *at, Some(*index))).map(|(_, it)| it),
+            );
             !waiters.is_empty()
         });
-        gone.iter().for_each(|waiter| self.finish(waiter));
-        gone
+        removed.iter().for_each(|waiter| self.finish(waiter));
+        removed
     }
 
     fn finish(&mut self, waiter: &Waiter) {
@@ -136,9 +140,9 @@ impl Forwards {
     }
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced it, so its results are unknown.
-    pub(super) fn pass_over(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+    pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
-        for waiter in self.remove(|_, _, placed| placed.is_some_and(|placed| placed <= index)) {
+        for waiter in self.remove(|_, _, proposed| proposed.is_some_and(|proposed| proposed <= index)) {
             refuse(turn, waiter, Refusal::Deposed { leader });
         }
     }
@@ -176,8 +180,8 @@ impl Replica {
 
     /// The leader to forward commands and read index requests to, if this replica follows one.
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
-        let takes_part = self.is_running() && self.links.votes();
-        let leader = self.following.filter(|leader| *leader != self.me && takes_part);
+        let is_voter = self.is_running() && self.links.votes();
+        let leader = self.following.filter(|leader| *leader != self.me && is_voter);
         // After a pre-vote that a client suggested, the leader may well be alive.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
         leader.filter(|leader| self.links.is_verified(*leader))
@@ -190,11 +194,11 @@ impl Replica {
             return Some(request);
         }
         // This replica answers when it has executed the command itself, so its own lag counts like a queue.
-        let lag = self.forwards.placed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
-        let is_loaded = self.moved.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        let lag = self.forwards.proposed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
+        let is_loaded = self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
         let can_move = request.waiter.connection().is_some_and(|connection| !connection.is_local());
         if is_loaded && request.is_urgent && can_move && lag > self.options.election_timeout {
-            // The answer might come too late for a session or a lease. The leader gives it sooner.
+            // The answer might come too late for a session or a lease. The leader answers sooner.
             return Some(request);
         }
         if is_loaded && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
@@ -236,13 +240,13 @@ impl Replica {
             backlog.take_ordinary(turn, options, number, &mut room, take);
         }
         self.forwards.waiting += waiters.len();
-        self.forwards.sent.insert(number, Sent { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) = ((self.incarnation, number), batch.finish(Stamp::of_nobody(Time::ZERO)));
-        let terms = Box::new(ForwardTerms { view: self.promised, is_urgent, timeouts });
+        self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
+        let (nonce, batch) = ((self.incarnation, number), batch.finish(Stamp::without_leader(Time::ZERO)));
+        let terms = Box::new(ForwardOptions { view: self.promised, is_urgent, timeouts });
         turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, terms });
     }
 
-    /// Gives up commands for which the leader reported no index in time, or whose batch was not executed here in time:
+    /// Times out commands for which the leader reported no index in time, or whose batch was not executed here in time:
     /// this replica may hear the leader and still be unable to fetch that batch. While bulk data moves, they probably
     /// wait behind it, and a retry would only add to it.
     pub(super) fn retry_forwards(&mut self, turn: &mut Turn) {
@@ -250,7 +254,7 @@ impl Replica {
             return;
         }
         let (now, timeout, grace) = (turn.now, self.options.election_timeout.times(2), self.grace());
-        let moved = self.moved.unwrap_or(Time::ZERO);
+        let moved = self.bulk_activity_at.unwrap_or(Time::ZERO);
         let is_late = |at: Time| now.since(at.max(moved)) >= timeout || now.since(at) >= grace;
         let leader = self.following.filter(|leader| *leader != self.me);
         let forwards = &mut self.forwards;
@@ -284,7 +288,7 @@ impl Replica {
         let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
             return turn.ignore(Ignored::OutOfRange);
         };
-        let waiters = waiters.iter_mut().enumerate().filter_map(|(place, waiter)| Some((place, waiter.take()?)));
+        let waiters = waiters.iter_mut().enumerate().filter_map(|(position, waiter)| Some((position, waiter.take()?)));
         let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
         if sent.waiters.iter().all(Option::is_none) {
             forwards.sent.remove(&nonce.1);
@@ -294,13 +298,16 @@ impl Replica {
             && index > forwards.applied
         {
             turn.note(Note::ForwardPlaced { index });
-            let placed = forwards.placed.entry(index).or_insert(Placed { digest, at: turn.now, waiters: Vec::new() });
-            if placed.digest == digest {
-                return placed.waiters.extend(waiters.iter().map(|(place, waiter)| (at as usize + place, *waiter)));
+            let proposed =
+                forwards.proposed.entry(index).or_insert(ProposedForward { digest, at: turn.now, waiters: Vec::new() });
+            if proposed.digest == digest {
+                return proposed
+                    .waiters
+                    .extend(waiters.iter().map(|(position, waiter)| (at as usize + position, *waiter)));
             }
         }
-        // Refused, placed at an index with another batch, or executed here before its index was known. In the last case
-        // the reply is no longer here, but the session remembers it.
+        // Refused, proposed at an index with another batch, or executed here before its index was known. In the last
+        // case the reply is no longer here, but the session remembers it.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
             _ => Refusal::Deposed { leader },
@@ -313,39 +320,40 @@ impl Replica {
 
     /// The clients that wait for the batch executed at `index`, each with the position of its command. Clients whose
     /// command is not at the reported position are refused: their outcome is unknown.
-    pub fn take_placed(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
+    pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
         self.forwards.applied = index;
         if self.log.committed(index).is_some_and(Batch::is_large) {
-            self.moved = Some(turn.now);
+            self.bulk_activity_at = Some(turn.now);
         }
-        if self.forwards.placed.is_empty() {
+        if self.forwards.proposed.is_empty() {
             return Vec::new();
         }
-        let Some(placed) = self.forwards.placed.remove(&index) else { return Vec::new() };
-        placed.waiters.iter().for_each(|(_, waiter)| self.forwards.finish(waiter));
+        let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
+        proposed.waiters.iter().for_each(|(_, waiter)| self.forwards.finish(waiter));
         let batch = self.log.committed(index).expect("executed entries are committed");
         let leader = self.following.filter(|leader| *leader != self.me);
         let commands: Vec<_> = batch.commands().collect();
-        let right = |(place, waiter): &(usize, Waiter)| {
-            placed.digest == batch.digest() && commands.get(*place).is_some_and(|it| waiter.asked_for(it))
+        let matching = |(position, waiter): &(usize, Waiter)| {
+            proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
         };
-        let (right, wrong): (Vec<_>, Vec<_>) = placed.waiters.iter().copied().partition(right);
-        wrong.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
-        right
+        let (matching, mismatched): (Vec<_>, Vec<_>) = proposed.waiters.iter().copied().partition(matching);
+        mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
+        matching
     }
 
     // ---- The leader.
 
     /// Submits the commands that a follower forwards, unless this node does not lead their view or has seen them.
-    pub(super) fn forward_asked(
+    pub(super) fn forward_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
         nonce: (Incarnation, u64),
         batch: &Batch,
-        terms: &ForwardTerms,
+        terms: &ForwardOptions,
     ) {
-        let tell = |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
+        let reply =
+            |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
         let latest = match &mut self.role {
             Role::Leader(leader) if leader.view == terms.view && terms.timeouts.len() == batch.len() => {
                 Some(leader.forwarded.entry((from, terms.is_urgent)).or_insert((Incarnation(0), 0)))
@@ -353,15 +361,15 @@ impl Replica {
             _ => None,
         };
         let Some(latest) = latest.filter(|latest| **latest < nonce) else {
-            return tell(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
+            return reply(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
         };
         *latest = nonce;
         turn.note(Note::ForwardTaken { from, commands: batch.len() as u32 });
-        if batch.is_large() || self.requests.backlog.is_standing(turn.now) {
-            tell(turn, ForwardOutcome::Received);
+        if batch.is_large() || self.requests.backlog.is_congested(turn.now) {
+            reply(turn, ForwardOutcome::Received);
         }
-        for ((place, (caller, command)), timeout) in (0..).zip(batch.owned_calls()).zip(&terms.timeouts) {
-            let waiter = Waiter::Forwarder { node: from, nonce, place, write: command.write() };
+        for ((position, (caller, command)), timeout) in (0..).zip(batch.owned_calls()).zip(&terms.timeouts) {
+            let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write() };
             let deadline = turn.now + Span::millis(u64::from(*timeout));
             self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: terms.is_urgent });
         }
@@ -371,7 +379,7 @@ impl Replica {
 /// Reports index and position to the followers that forwarded commands of a batch. `waiters` has one entry for each
 /// command from position `at` on.
 #[inline]
-pub(super) fn tell_places<'a>(
+pub(super) fn report_positions<'a>(
     turn: &mut Turn,
     (index, digest): (Index, Digest),
     mut at: u32,
@@ -380,7 +388,7 @@ pub(super) fn tell_places<'a>(
     let mut waiters = waiters.peekable();
     while let Some(waiter) = waiters.next() {
         let mut count = 1;
-        if let Waiter::Forwarder { node, nonce, place: first, .. } = *waiter {
+        if let Waiter::Forwarder { node, nonce, position: first, .. } = *waiter {
             while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
                 count += 1;
             }
@@ -391,8 +399,14 @@ pub(super) fn tell_places<'a>(
     }
 }
 
-/// Reports to a follower that the command at `place` of its message is refused. Neighbours share one answer.
-pub(super) fn tell_refusal(turn: &mut Turn, node: NodeId, nonce: (Incarnation, u64), place: u32, refusal: &Refusal) {
+/// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
+pub(super) fn report_refusal(
+    turn: &mut Turn,
+    node: NodeId,
+    nonce: (Incarnation, u64),
+    position: u32,
+    refusal: &Refusal,
+) {
     let outcome = |first, count| match *refusal {
         Refusal::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
         _ => ForwardOutcome::Refused { first, count },
@@ -401,12 +415,12 @@ pub(super) fn tell_refusal(turn: &mut Turn, node: NodeId, nonce: (Incarnation, u
     if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
         turn.out.iter_mut().rev().take(REFUSALS_MERGED).find(|output| !matches!(output, Output::Note(_)))
         && let (first, count) = last.range()
-        && (*last_to, *last_nonce, first + count) == (to, nonce, place as usize)
+        && (*last_to, *last_nonce, first + count) == (to, nonce, position as usize)
         && *last == outcome(first as u32, count as u32)
     {
         *last = outcome(first as u32, count as u32 + 1);
     } else {
-        turn.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(place, 1) });
+        turn.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(position, 1) });
     }
 }
 

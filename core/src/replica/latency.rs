@@ -1,4 +1,4 @@
-//! Latency tracking of peers: which members answer soon, and when a batch counts as late.
+//! Latency tracking of peers: which members are fast, and when a batch counts as late.
 //!
 //! A leader that asks only a quorum, or uses delegates, should pick the fast members. Heartbeats measure all members
 //! alike at no extra cost: they go to every member, and each acknowledgement names its heartbeat. So a slow member that
@@ -13,9 +13,10 @@
 //! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that was asked and was late comes
 //!   last for a while, and for twice as long each time that it is late again soon after. The next batch sent to it is
 //!   the next test.
-//! - *Patience*: how long a batch may take before other members are asked. It is twice the recent latency of batches,
-//!   and between one and two heartbeats. A late batch is recorded with the time it has taken so far. If only batches
-//!   chosen in time were recorded, a cluster that became slower as a whole would find every batch late for ever.
+//! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
+//!   batches, and between one and two heartbeats. A late batch is recorded with the time it has taken so far. If only
+//!   batches chosen in time were recorded, a cluster that became slower as a whole would find every batch late for
+//!   ever.
 //!
 //! # Why it is safe
 //! This file does not decide whether a batch is chosen, which node leads, or what a read returns. It orders the members
@@ -33,26 +34,26 @@ use alloc::collections::BTreeMap;
 /// The lag of a suspected member, above every measured one.
 pub(super) const SUSPECTED: u32 = u32::MAX;
 /// An estimate falls by this fraction (one eighth) with each faster answer.
-const FALL: u64 = 8;
+const DECAY: u64 = 8;
 /// Round trips that differ by less than this fraction of a heartbeat count as equal.
 const NOISE: u64 = 32;
 /// Duration of a first suspicion, in election timeouts.
-const SUSPICION: u64 = 2;
+const SUSPICION_TIMEOUTS: u64 = 2;
 /// Maximum number of doublings of that duration.
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The measurements of one leader or delegate in one view.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerLatency {
-    members: BTreeMap<NodeId, Member>,
+    members: BTreeMap<NodeId, PeerStats>,
     /// Recent latency of batches, from the first message until chosen.
-    usual: Option<Span>,
+    batch_latency: Option<Span>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Member {
+struct PeerStats {
     /// The earliest heartbeat that is still unanswered, and when it was sent.
-    asked: Option<(u64, Time)>,
+    unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
     round_trip: Option<Span>,
     suspicion: Option<Suspicion>,
@@ -69,18 +70,18 @@ impl PeerLatency {
     // ---- Round trips.
 
     /// Records that heartbeat `round` goes out to `others`.
-    pub(super) fn asked(&mut self, others: NodeSet, round: u64, now: Time) {
+    pub(super) fn heartbeat_sent(&mut self, others: NodeSet, round: u64, now: Time) {
         for node in others.iter() {
-            self.members.entry(node).or_default().asked.get_or_insert((round, now));
+            self.members.entry(node).or_default().unacked.get_or_insert((round, now));
         }
     }
 
     /// Records that `node` acknowledged heartbeat `round`. If an earlier one is still unanswered, this round trip is
     /// not measured: its sending time was not kept.
-    pub(super) fn answered(&mut self, node: NodeId, round: u64, now: Time) {
+    pub(super) fn heartbeat_acked(&mut self, node: NodeId, round: u64, now: Time) {
         let Some(member) = self.members.get_mut(&node) else { return };
-        if let Some((asked, at)) = member.asked.take_if(|(asked, _)| *asked <= round)
-            && asked == round
+        if let Some((oldest, at)) = member.unacked.take_if(|(oldest, _)| *oldest <= round)
+            && oldest == round
         {
             member.round_trip = Some(updated(member.round_trip, now.since(at)));
         }
@@ -93,18 +94,18 @@ impl PeerLatency {
             return SUSPECTED;
         }
         let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
-        let under_way = member.asked.map_or(Span::ZERO, |(_, at)| now.since(at));
+        let elapsed = member.unacked.map_or(Span::ZERO, |(_, at)| now.since(at));
         let noise = (options.heartbeat.0 / NOISE).max(1);
-        let own = member.round_trip.unwrap_or(Span::ZERO).max(under_way).0.saturating_add(noise);
+        let own = member.round_trip.unwrap_or(Span::ZERO).max(elapsed).0.saturating_add(noise);
         (own / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
     }
 
     // ---- Suspicion.
 
-    /// Records that `node` was late with something it was asked to do.
+    /// Records that `node` was late with a request.
     pub(super) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
         let member = self.members.entry(node).or_default();
-        let length = |doublings: u32| options.election_timeout.times(SUSPICION << doublings);
+        let length = |doublings: u32| options.election_timeout.times(SUSPICION_TIMEOUTS << doublings);
         let doublings = match member.suspicion {
             // The late request was sent before the suspicion began.
             Some(suspicion) if now < suspicion.until => return,
@@ -116,28 +117,28 @@ impl PeerLatency {
         member.suspicion = Some(Suspicion { until: now + length(doublings), doublings });
     }
 
-    // ---- Patience.
+    // ---- Retry timeout.
 
     /// Records that a batch was chosen `span` after it was first sent.
     pub(super) fn chosen_within(&mut self, span: Span) {
-        self.usual = Some(updated(self.usual, span));
+        self.batch_latency = Some(updated(self.batch_latency, span));
     }
 
     /// Records that a batch was not chosen within `span`.
     pub(super) fn late_after(&mut self, span: Span) {
-        self.usual = self.usual.max(Some(span));
+        self.batch_latency = self.batch_latency.max(Some(span));
     }
 
     /// How long a batch may take before other members are asked.
-    pub(super) fn patience(&self, options: &Options) -> Span {
+    pub(super) fn retry_timeout(&self, options: &Options) -> Span {
         let longest = retry_interval(options);
-        self.usual.map_or(longest, |usual| usual.times(2).clamp(options.heartbeat, longest))
+        self.batch_latency.map_or(longest, |batch_latency| batch_latency.times(2).clamp(options.heartbeat, longest))
     }
 }
 
 /// The estimate `known` after one more measurement.
 fn updated(known: Option<Span>, measured: Span) -> Span {
-    known.map_or(measured, |known| measured.max(Span(known.0 - known.0 / FALL)))
+    known.map_or(measured, |known| measured.max(Span(known.0 - known.0 / DECAY)))
 }
 
 #[cfg(test)]
@@ -152,12 +153,12 @@ mod tests {
     }
 
     /// Sends heartbeats every 200 ms, starting with number `first`. N1 answers after 20 ms, N2 after `other`.
-    fn beat(latency: &mut PeerLatency, first: u64, rounds: u64, other: u64) {
+    fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, other: u64) {
         for round in first..first + rounds {
             let others = [N1, N2].into_iter().collect();
-            latency.asked(others, round, at(200 * round));
-            latency.answered(N1, round, at(200 * round + 20));
-            latency.answered(N2, round, at(200 * round + other));
+            latency.heartbeat_sent(others, round, at(200 * round));
+            latency.heartbeat_acked(N1, round, at(200 * round + 20));
+            latency.heartbeat_acked(N2, round, at(200 * round + other));
         }
     }
 
@@ -166,35 +167,35 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_answer_is_remembered_until_enough_good_ones_came() {
+    fn lag_decays_slowly_after_slow_ack() {
         let mut latency = PeerLatency::default();
         assert_eq!(lags(&latency, 0), [0, 0]);
-        beat(&mut latency, 1, 3, 25);
+        run_heartbeats(&mut latency, 1, 3, 25);
         assert_eq!(lags(&latency, 700), [0, 0]);
-        beat(&mut latency, 4, 1, 180);
+        run_heartbeats(&mut latency, 4, 1, 180);
         assert_eq!(lags(&latency, 980), [0, 3]);
-        beat(&mut latency, 5, 4, 20);
+        run_heartbeats(&mut latency, 5, 4, 20);
         assert_eq!(lags(&latency, 1780), [0, 2]);
-        beat(&mut latency, 9, 9, 20);
+        run_heartbeats(&mut latency, 9, 9, 20);
         assert_eq!(lags(&latency, 3580), [0, 0]);
     }
 
     #[test]
-    fn unanswered_heartbeats_count_and_delays_common_to_all_members_do_not() {
+    fn lag_counts_unacked_heartbeats_but_not_common_delay() {
         let mut latency = PeerLatency::default();
-        beat(&mut latency, 1, 2, 20);
-        latency.asked([N1, N2].into_iter().collect(), 3, at(600));
+        run_heartbeats(&mut latency, 1, 2, 20);
+        latency.heartbeat_sent([N1, N2].into_iter().collect(), 3, at(600));
         assert_eq!(lags(&latency, 640), [0, 0]);
         assert_eq!(lags(&latency, 660), [1, 1]);
-        latency.answered(N1, 3, at(661));
+        latency.heartbeat_acked(N1, 3, at(661));
         assert_eq!(lags(&latency, 750), [1, 2]);
         // The answer to a later heartbeat ends the wait, but gives no round trip.
-        latency.answered(N2, 4, at(800));
+        latency.heartbeat_acked(N2, 4, at(800));
         assert_eq!(lags(&latency, 2000), [1, 0]);
     }
 
     #[test]
-    fn suspicions_last_longer_if_renewed_soon() {
+    fn repeated_suspicion_backs_off() {
         let (mut latency, options) = (PeerLatency::default(), Options::default());
         let suspected = |latency: &PeerLatency, millis| latency.lag(N2, at(millis), &options) == SUSPECTED;
         latency.suspect(N2, at(0), &options);
@@ -207,16 +208,16 @@ mod tests {
     }
 
     #[test]
-    fn patience_is_twice_the_usual_within_bounds() {
+    fn retry_timeout_is_twice_the_latency_within_bounds() {
         let (mut latency, options) = (PeerLatency::default(), Options::default());
-        assert_eq!(latency.patience(&options), Span::millis(100));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(100));
         latency.chosen_within(Span::millis(3));
-        assert_eq!(latency.patience(&options), Span::millis(50));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(50));
         latency.chosen_within(Span::millis(40));
-        assert_eq!(latency.patience(&options), Span::millis(80));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(80));
         latency.chosen_within(Span::millis(3));
-        assert_eq!(latency.patience(&options), Span::millis(70));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(70));
         latency.late_after(Span::millis(70));
-        assert_eq!(latency.patience(&options), Span::millis(100));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(100));
     }
 }

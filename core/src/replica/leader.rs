@@ -7,10 +7,10 @@
 //! that was suspended does not expire every session when it resumes, before clients could send a keep-alive. So log
 //! time may lag behind real time, and runs ahead of it only by the rate error of the clocks. A stamp also names its
 //! view and the index from which its time was counted, because the batch may be committed behind batches of another
-//! leader ([`Counting`](crate::service::session::Counting)).
+//! leader ([`StampFilter`](crate::service::session::StampFilter)).
 
 use super::{
-    Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::Tenure,
+    Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::LeaderLease,
     replication::Inflights, window::Window,
 };
 use crate::{
@@ -64,7 +64,7 @@ pub(super) struct Leader {
     pub(super) plan: VecDeque<(Index, Decision)>,
     /// Up to here an earlier leader may have made proposals that no answer reported. No-ops are proposed first.
     pub(super) gap_until: Index,
-    pub(super) lease: Tenure,
+    pub(super) lease: LeaderLease,
     /// Some replica needs everything up to here committed to complete the repair of its log.
     pub(super) fill_until: Index,
     /// Set while this leader's disk stalls and the others cannot commit without it: it takes no commands.
@@ -89,9 +89,9 @@ pub(super) struct Ack {
     pub(super) round: u64,
     /// When it arrived.
     pub(super) received: Time,
-    /// When the follower was last heard: by it, or by bulk data that moved after it.
+    /// The last contact with the follower: this acknowledgement, or later bulk data.
     pub(super) at: Time,
-    /// Whether it waits for a snapshot of the state, so that it could not lead.
+    /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
 }
 
@@ -113,7 +113,7 @@ impl Leader {
             delegated: 0,
             plan,
             gap_until: Index::ZERO,
-            lease: Tenure::default(),
+            lease: LeaderLease::default(),
             fill_until: Index::ZERO,
             stalls: false,
             start: None,
@@ -141,7 +141,7 @@ impl Leader {
         }
     }
 
-    /// Whether the past is known.
+    /// Whether a sample older than an election timeout exists.
     pub(super) fn has_samples(&self) -> bool {
         self.samples[0].is_some()
     }
@@ -178,8 +178,8 @@ impl Leader {
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))
     }
 
-    /// Whether a proposal up to `index` was repeated and is still not chosen.
-    pub(super) fn waits_in_vain(&self, index: Index) -> bool {
+    /// Whether a proposal up to `index` was retransmitted and is still not chosen.
+    pub(super) fn is_stalled_up_to(&self, index: Index) -> bool {
         self.window
             .waiting()
             .next()

@@ -1,11 +1,11 @@
 //! Learners: disks of the cluster without a vote (`Standing`). A learner is new and waits for a vote, or was removed.
 //!
-//! Both ends of a link to a learner repeat their [`Standing`]. So a learner hears of the latest epoch and commit index
-//! from any member, even if it does not know the leader's address yet, and the leader knows which learners are up to
-//! date. A learner only fetches committed entries and snapshots, which are valid in every epoch.
+//! Both ends of a link to a learner periodically send their [`PeerStatus`]. So a learner learns the latest epoch and
+//! commit index from any member, even if it does not know the leader's address yet, and the leader knows which learners
+//! are up to date. A learner only fetches committed entries and snapshots, which are valid in every epoch.
 //!
 //! # Leaving
-//! A removed disk goes on as a learner and hands out its log. It stops when it knows that the first entry of its epoch
+//! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of its epoch
 //! is committed. A phase 2 quorum of the new voters has accepted that entry, so each of them has entered the epoch and
 //! holds everything before it. Earlier, the removed disks might be the only ones that can finish the old epoch. Every
 //! leader proposes that entry, even without clients.
@@ -16,15 +16,15 @@
 //!
 //! # Why lost, late and repeated reports do no harm
 //! An epoch and a commit index stay true for ever. A report names its disk, so it is not taken for that of another disk
-//! with the same id. A late report can only delay a change, or make a leader think that a learner has just been heard.
+//! with the same id. A late report can only delay a change, or make a leader think that a learner has just responded.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
     configuration::Configuration,
     ids::{Index, NodeId},
     interface::{Fault, Ignored},
-    membership::{Addresses, Disk, Roster},
-    message::{PeerMessage, Standing},
+    membership::{Addresses, Roster, RosterDisk},
+    message::{PeerMessage, PeerStatus},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -34,51 +34,51 @@ use alloc::{boxed::Box, collections::BTreeMap};
 const LAG_MEMORY: u64 = 8;
 
 impl Replica {
-    /// Reports this replica's standing on all links at which one end has no vote.
-    pub(super) fn report_standing(&mut self, turn: &mut Turn) {
+    /// Reports this replica's status on all links at which one end has no vote.
+    pub(super) fn report_status(&mut self, turn: &mut Turn) {
         let to = if self.links.votes() { self.links.learner_ids() } else { self.links.known() };
         if to.is_empty() {
             return;
         }
-        let standing = Standing {
+        let status = PeerStatus {
             disk: self.links.nonce(),
             epoch: self.epoch(),
             commit_index: if self.has_lost_state() { Index::ZERO } else { self.log.commit_index() },
             wants_vote: !self.links.votes() && !self.epochs.is_removed,
             addresses: self.options.addresses.get(&self.me).cloned().unwrap_or_default(),
         };
-        turn.send(to, PeerMessage::Standing(Box::new(standing)));
+        turn.send(to, PeerMessage::Standing(Box::new(status)));
     }
 
-    /// Handles the standing of a peer in this epoch or an earlier one.
-    pub(super) fn standing_received(&mut self, turn: &mut Turn, from: NodeId, standing: Box<Standing>) {
-        if !standing.addresses.are_valid() || standing.commit_index.0 >= u64::MAX / 2 {
+    /// Handles the status of a peer in this epoch or an earlier one.
+    pub(super) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
+        if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
         }
         if !self.links.votes() {
-            self.learner.hear_of_all(standing.commit_index);
+            self.commits.note_commit_index(status.commit_index);
             self.fetch_if_missing(turn, from);
         }
         // A learner may fetch from another member, so that the leader sees none of its requests.
-        let advances = self.links.standing(from).is_some_and(|(last, _)| last.commit_index < standing.commit_index);
-        let is_behind = matches!(&self.role, Role::Leader(it) if it.committed_before(standing.commit_index.next()));
-        if standing.wants_vote && advances && is_behind {
+        let advances = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
+        let is_behind = matches!(&self.role, Role::Leader(it) if it.committed_before(status.commit_index.next()));
+        if status.wants_vote && advances && is_behind {
             self.links.lags(from, turn.now);
         }
-        self.links.record(from, standing, turn.now);
+        self.links.record(from, status, turn.now);
     }
 
-    /// Whether a learner has lately fetched old entries or a snapshot.
+    /// Whether a learner has recently fetched old entries or a snapshot.
     #[inline]
     pub(super) fn has_lagging_learner(&self, now: Time) -> bool {
-        let lately = now - self.options.election_timeout.times(LAG_MEMORY);
-        self.links.learner_ids().iter().any(|id| self.links.lagged(id) > lately)
+        let recent = now - self.options.election_timeout.times(LAG_MEMORY);
+        self.links.learner_ids().iter().any(|id| self.links.lagged(id) > recent)
     }
 
     /// Stops a removed member an election timeout after the new voters can do without it. Meanwhile it refers its
     /// clients to the leader, and answers the client that has asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
-        if self.epochs.is_removed && self.learner.known_commit_index(&self.log) >= self.epochs.first {
+        if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);
             if turn.now >= at && !self.epochs.entering {
                 self.fence(Fault::Removed { epoch: self.epoch() });
@@ -86,10 +86,11 @@ impl Replica {
         }
     }
 
-    /// The addresses of the members in this epoch. Those of the configuration count before those of the options.
+    /// The addresses of the members in this epoch. Addresses in the configuration override those in the options.
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
-        let stretch = self.log.history().ahead(self.log.commit_index());
-        let configured: BTreeMap<_, _> = stretch.configuration.members().iter().zip(&stretch.addresses).collect();
+        let epoch_config = self.log.history().ahead(self.log.commit_index());
+        let configured: BTreeMap<_, _> =
+            epoch_config.configuration.members().iter().zip(&epoch_config.addresses).collect();
         let addresses = |id| {
             let local = self.options.addresses.get(&id).cloned().unwrap_or_default();
             configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local)
@@ -100,13 +101,13 @@ impl Replica {
     /// The members and the learners, as far as this replica knows them. `genesis` is the first configuration.
     pub fn roster(&self, now: Time, genesis: &Configuration) -> Roster {
         let voters = self.addresses().into_iter().zip(self.links.disks()).map(|((id, addresses), nonce)| {
-            (id, Disk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
+            (id, RosterDisk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
             // Without its first report, its addresses are not known.
-            let (standing, at) = self.links.standing(id).filter(|(standing, _)| standing.wants_vote)?;
-            let (silent, commit_index) = (Some(now.since(at)), Some(standing.commit_index));
-            Some((id, Disk { nonce, addresses: standing.addresses.clone(), silent, commit_index }))
+            let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote)?;
+            let (silent, commit_index) = (Some(now.since(at)), Some(status.commit_index));
+            Some((id, RosterDisk { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
         Roster {
             node: self.me,
@@ -121,7 +122,8 @@ impl Replica {
         }
     }
 
-    /// The time since the disk that votes for `id` was last heard: by its acknowledgements, or else by its link.
+    /// The time since the disk that votes for `id` was last in contact, judged by its acknowledgements, or else by its
+    /// link.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.left(id) };

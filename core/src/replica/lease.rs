@@ -90,7 +90,7 @@ impl Grants {
         Self { opened: None, last: None }
     }
 
-    /// The leader has released what this member granted it.
+    /// Ends the grant to `leader`, which has released it.
     pub(super) fn release(&mut self, leader: NodeId) {
         self.last = self.last.filter(|(granted, _)| *granted != leader);
     }
@@ -103,16 +103,16 @@ impl Grants {
 
 /// The lease that a leader holds.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tenure {
+pub(super) struct LeaderLease {
     /// Rounds that no phase 2 quorum has acknowledged yet, and when they were sent.
     rounds: VecDeque<(u64, Time)>,
     /// When the leader sent the last round that a phase 2 quorum has acknowledged.
     since: Option<Time>,
 }
 
-impl Tenure {
+impl LeaderLease {
     /// A heartbeat round is sent.
-    pub(super) fn asked(&mut self, round: u64, now: Time) {
+    pub(super) fn heartbeat_sent(&mut self, round: u64, now: Time) {
         if self.rounds.len() < ROUNDS_MAX {
             self.rounds.push_back((round, now));
         }
@@ -140,9 +140,9 @@ impl Replica {
         let (Role::Leader(leader), Some(lease)) = (&self.role, self.configuration.lease()) else {
             return None;
         };
-        let over = leader.lease.since.filter(|_| leader.opened && self.takes_part())? + lease.relied_on();
-        if turn.now >= over {
-            turn.note(Note::LeaseLapsed { at: over });
+        let expiry = leader.lease.since.filter(|_| leader.opened && self.participates())? + lease.relied_on();
+        if turn.now >= expiry {
+            turn.note(Note::LeaseLapsed { at: expiry });
             return None;
         }
         Some(self.read_index(leader))

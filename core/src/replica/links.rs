@@ -5,32 +5,32 @@
 //! ignored until the peer's disk and incarnation are known to be right.
 //!
 //! # Bootstrapping
-//! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes two
-//! steps, so that two sets of disks can never start under the same ids:
+//! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes
+//! two steps, so that two sets of disks can never start under the same ids:
 //! 1. A member that knows the nonce of every member, or receives the complete list, makes cluster id and list durable.
 //! 2. A member is complete, and starts the protocol, once it has heard from *every* member that the same bootstrap is
 //!    durable there, or has heard from one complete member.
 //!
-//! A bootstrapped disk never joins another cluster. Completeness needs no record of its own: a promise above [`View::ZERO`]
-//! was made by a complete node, and a node without one has not voted yet.
+//! A bootstrapped disk never joins another cluster. Completeness needs no record of its own: a promise above
+//! [`View::ZERO`] was made by a complete node, and a node without one has not voted yet.
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the one that took part in the bootstrap, later the one that a
 //! change names. A disk of the same cluster without a vote is a *learner*: a new one that has joined, with the id of a
 //! lost disk or with any other, or one that was removed. A new one knows the bootstrap, which an emptied directory does
-//! not. It follows the log and hands it out ([`super::learners`]). A link belongs to the disk that said `Hello` on it
+//! not. It follows the log and serves it ([`super::learners`]). A link belongs to the disk that sent `Hello` on it
 //! last, and its votes count only if that disk votes.
 //!
 //! # Why a vote cannot be mistaken for one of another disk
 //! - *Within an epoch* a member id means one disk. Other disks send no votes in that epoch, because each disk knows the
 //!   configuration of its own epoch, and enters an epoch only with the configuration that the log names.
 //! - *Across epochs* promises, acceptances and acknowledgements name their view, and so the epoch. Answers without a
-//!   view name their question. Questions are numbered by epoch, so no late answer to the old disk answers one of the
-//!   new disk ([`Replica::number_questions`]).
-//! - *Both ends* judge by their own epoch. If they differ, the one that is behind hears of a later view, and catches up
-//!   before it votes again.
+//!   view name their request. Requests are numbered by epoch, so no late answer to the old disk answers one of the
+//!   new disk ([`Replica::rebase_request_numbers`]).
+//! - *Both ends* judge by their own epoch. If they differ, the one that is behind learns of a later view, and catches
+//!   up before it votes again.
 //! - *A late `Hello`* of the old disk may make a link seem to be that disk's. Then votes of the new one are ignored
-//!   until it is greeted again, and nothing is counted that was not sent.
+//!   until the next handshake, and nothing is counted that was not sent.
 
 use super::{
     Replica,
@@ -38,12 +38,12 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    history::Stretch,
+    history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
     journal::Identity,
     level,
-    message::{Bootstrapped, Hello, Launch, LinkRefusal, PeerMessage, Standing},
+    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus},
     options::NodeConfig,
     time::Time,
 };
@@ -71,11 +71,11 @@ pub(super) struct Links {
     votes: bool,
     /// Members with a link that is up and whose `Hello` was accepted, if the disk there votes.
     verified: NodeSet,
-    /// The same for disks without a vote.
+    /// Connected disks without a vote whose `Hello` was accepted.
     learners: NodeSet,
     up: NodeSet,
     members: NodeSet,
-    /// By id, up to the highest one that has been a member or has said `Hello`.
+    /// By id, up to the highest one that has been a member or has sent `Hello`.
     peers: Vec<Peer>,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Links {
 struct Peer {
     /// The disk that votes under this id.
     voter: Option<DiskNonce>,
-    /// The disk that said a valid `Hello` on the link last.
+    /// The disk that sent a valid `Hello` on the link last.
     linked: Option<DiskNonce>,
     /// The latest incarnation seen of each disk.
     seen: BTreeMap<DiskNonce, Incarnation>,
@@ -91,12 +91,12 @@ struct Peer {
     lagged: Time,
     /// When a link to the disk that votes ended.
     left: Option<Time>,
-    /// The highest level that its program supports.
+    /// The highest level that the peer's binary supports.
     level: Option<u32>,
     /// How it was started, if it has sent that. Kept when the member goes down, because operators need it then.
     launch: Option<Box<Launch>>,
     /// The latest report of the disk on the link, and when it arrived.
-    standing: Option<(Box<Standing>, Time)>,
+    status: Option<(Box<PeerStatus>, Time)>,
 }
 
 /// A peer of which nothing is known.
@@ -108,13 +108,13 @@ static UNKNOWN: Peer = Peer {
     left: None,
     level: None,
     launch: None,
-    standing: None,
+    status: None,
 };
 
 impl Links {
-    /// The links of a disk that votes on `stretch`, or waits there for a vote.
-    pub(super) fn new(config: &NodeConfig, identity: &Identity, stretch: &Stretch) -> Self {
-        let members = stretch.configuration.quorums().members();
+    /// The links of a disk that votes in the epoch of `epoch_config`, or waits there for a vote.
+    pub(super) fn new(config: &NodeConfig, identity: &Identity, epoch_config: &EpochConfiguration) -> Self {
+        let members = epoch_config.configuration.quorums().members();
         let mut links = Self {
             me: config.node,
             nonce: identity.nonce,
@@ -132,8 +132,8 @@ impl Links {
             peers: Vec::new(),
         };
         match &identity.bootstrapped {
-            Some((_, initial_disks)) if stretch.disks.is_empty() => links.enter(members, initial_disks),
-            Some(_) => links.enter(members, &stretch.disks),
+            Some((_, initial_disks)) if epoch_config.disks.is_empty() => links.enter(members, initial_disks),
+            Some(_) => links.enter(members, &epoch_config.disks),
             None => links.peer_mut(config.node).voter = Some(identity.nonce),
         }
         links
@@ -156,12 +156,12 @@ impl Links {
         self.verified
     }
 
-    /// Whether the other end of the link has said a valid `Hello`.
+    /// Whether the other end of the link has sent a valid `Hello`.
     pub(super) fn is_known(&self, peer: NodeId) -> bool {
         self.known().contains(peer)
     }
 
-    /// All peers that have said a valid `Hello`.
+    /// All peers that have sent a valid `Hello`.
     pub(super) fn known(&self) -> NodeSet {
         self.verified.union(self.learners)
     }
@@ -191,7 +191,7 @@ impl Links {
         self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked?)))
     }
 
-    /// A peer asks for old entries, so its disk is not up to date.
+    /// Records that a peer asked for old entries, so its disk is not up to date.
     pub(super) fn lags(&mut self, peer: NodeId, now: Time) {
         self.peer_mut(peer).lagged = now;
     }
@@ -207,20 +207,20 @@ impl Links {
     }
 
     /// Stores a report, unless it is a late one of another disk.
-    pub(super) fn record(&mut self, from: NodeId, standing: Box<Standing>, now: Time) {
+    pub(super) fn record(&mut self, from: NodeId, status: Box<PeerStatus>, now: Time) {
         let peer = self.peer_mut(from);
-        if peer.linked == Some(standing.disk) {
-            peer.standing = Some((standing, now));
+        if peer.linked == Some(status.disk) {
+            peer.status = Some((status, now));
         }
     }
 
     /// The latest report of the disk on the link, and when it arrived.
-    pub(super) fn standing(&self, id: NodeId) -> Option<(&Standing, Time)> {
-        let Peer { standing, linked, .. } = self.peer(id);
-        standing.as_ref().filter(|(standing, _)| Some(standing.disk) == *linked).map(|(it, at)| (&**it, *at))
+    pub(super) fn status(&self, id: NodeId) -> Option<(&PeerStatus, Time)> {
+        let Peer { status, linked, .. } = self.peer(id);
+        status.as_ref().filter(|(status, _)| Some(status.disk) == *linked).map(|(it, at)| (&**it, *at))
     }
 
-    /// An epoch begins in which `disks` vote for `members`. Without disks, both stay the same.
+    /// Enters an epoch in which `disks` vote for `members`. Without disks, both stay the same.
     pub(super) fn enter(&mut self, members: NodeSet, disks: &[DiskNonce]) {
         if disks.is_empty() {
             return;
@@ -230,7 +230,7 @@ impl Links {
             let peer = self.peer_mut(id);
             if peer.voter != disk {
                 (peer.voter, peer.left) = (disk, None);
-                self.sort(id);
+                self.classify(id);
             }
         }
         self.members = members;
@@ -238,7 +238,7 @@ impl Links {
     }
 
     /// Counts the other end of the link among the voters, the learners, or neither.
-    fn sort(&mut self, id: NodeId) {
+    fn classify(&mut self, id: NodeId) {
         let Peer { voter, linked, .. } = self.peer(id);
         let (is_known, votes) = (linked.is_some(), linked == voter);
         for (set, belongs) in [(&mut self.verified, is_known && votes), (&mut self.learners, is_known && !votes)] {
@@ -246,8 +246,8 @@ impl Links {
         }
     }
 
-    /// A valid `Hello` has arrived. Returns whether the link has just become that disk's.
-    fn meet(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
+    /// Records a valid `Hello`. Returns whether it binds the link to a new disk.
+    fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
         let (is_up, is_bootstrapping) = (self.up.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
@@ -264,24 +264,24 @@ impl Links {
         let is_new = is_up && peer.linked != Some(hello.nonce);
         if is_new {
             (peer.linked, peer.lagged) = (Some(hello.nonce), now);
-            self.sort(from);
+            self.classify(from);
         }
         is_new
     }
 
     /// `peer` sent a message that the disk known for its link cannot have sent: a delayed `Hello` was taken for a new
     /// one. The link is unverified until the peer answers another `Hello`.
-    pub(super) fn doubt(&mut self, peer: NodeId) {
+    pub(super) fn unverify(&mut self, peer: NodeId) {
         self.peer_mut(peer).linked = None;
-        self.sort(peer);
+        self.classify(peer);
     }
 
-    /// The link to `peer` ends, or begins anew.
+    /// Resets the link to `peer` after a disconnect or reconnect.
     fn unlink(&mut self, peer: NodeId, now: Time) {
         if self.verified.contains(peer) {
             self.peer_mut(peer).left = Some(now);
         }
-        self.doubt(peer);
+        self.unverify(peer);
     }
 
     /// Whether this is a disk of the cluster that does not vote for the member.
@@ -302,9 +302,9 @@ impl Links {
     }
 
     /// The bootstrap, once it is durable here.
-    pub(super) fn bootstrapped(&self) -> Option<Bootstrapped> {
+    pub(super) fn bootstrapped(&self) -> Option<BootstrapInfo> {
         let (cluster, disks) = self.bootstrap.clone().filter(|_| self.bootstrapped)?;
-        Some(Bootstrapped { cluster, disks, genesis: self.genesis })
+        Some(BootstrapInfo { cluster, disks, genesis: self.genesis })
     }
 
     // ---- Peers.
@@ -314,11 +314,11 @@ impl Links {
     }
 
     fn peer_mut(&mut self, id: NodeId) -> &mut Peer {
-        let place = usize::from(id.0);
-        if self.peers.len() <= place {
-            self.peers.resize(place + 1, UNKNOWN.clone());
+        let position = usize::from(id.0);
+        if self.peers.len() <= position {
+            self.peers.resize(position + 1, UNKNOWN.clone());
         }
-        &mut self.peers[place]
+        &mut self.peers[position]
     }
 
     /// The latest incarnation seen of the disk that votes.
@@ -327,7 +327,7 @@ impl Links {
         seen.get(voter.as_ref()?).copied()
     }
 
-    /// Whether the program of a peer is known not to support this level.
+    /// Whether the binary of a peer is known not to support this level.
     pub(super) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
         self.peer(id).level.is_some_and(|supported| supported < level)
     }
@@ -340,15 +340,15 @@ impl Links {
     /// The reason to refuse `hello`, if there is one.
     ///
     /// `rules` are the level of the cluster, the present epoch, and the time since which the disk that
-    /// votes for the member must have been gone for another one to take its place.
+    /// votes for the member must have been gone for another one to replace it.
     fn link_refusal(
         &self,
         from: NodeId,
         hello: &Hello,
-        (least, epoch, gone): (u32, Epoch, Time),
+        (level_min, epoch, absent_since): (u32, Epoch, Time),
     ) -> Option<LinkRefusal> {
         let peer = self.peer(from);
-        if hello.levels.0 > self.level || hello.levels.1 < least {
+        if hello.levels.0 > self.level || hello.levels.1 < level_min {
             Some(LinkRefusal::Version)
         } else if hello.genesis != self.genesis {
             Some(LinkRefusal::Genesis)
@@ -359,7 +359,7 @@ impl Links {
         } else if peer.seen.get(&hello.nonce).is_some_and(|known| hello.incarnation < *known) {
             Some(LinkRefusal::Incarnation)
         } else if self.is_learner(from, hello) {
-            let is_taken = self.verified.contains(from) || peer.left.is_some_and(|left| left > gone);
+            let is_taken = self.verified.contains(from) || peer.left.is_some_and(|left| left > absent_since);
             is_taken.then_some(LinkRefusal::Taken(epoch))
         } else if self.bootstrap.is_some() && peer.voter != Some(hello.nonce) {
             Some(LinkRefusal::Disk)
@@ -372,22 +372,23 @@ impl Links {
 impl Replica {
     /// Starts the protocol: the journal has made this incarnation durable.
     pub fn start(&mut self, turn: &mut Turn) {
-        self.found(turn, None);
+        self.bootstrap(turn, None);
         self.complete_bootstrap(turn, false);
-        self.say_hello(turn, self.links.up, true);
+        self.send_hello(turn, self.links.up, true);
         self.await_leader(turn);
     }
 
-    /// Leaves an existing leader or candidate time to be heard. A single member has nobody to wait for.
+    /// Waits an election timeout for an existing leader or candidate. A single member campaigns at once.
     fn await_leader(&mut self, turn: &mut Turn) {
-        self.put_off_election(turn);
+        self.reset_election_timer(turn);
         if self.others().is_empty() {
             self.timers[Timer::Election] = turn.now;
         }
     }
 
-    /// Records that a link came up or went down. `speaks` is false until [`Replica::start`], which says hello itself.
-    pub fn link(&mut self, turn: &mut Turn, peer: NodeId, up: bool, speaks: bool) {
+    /// Records that a link came up or went down. `sends_hello` is false until [`Replica::start`], which sends `Hello`
+    /// itself.
+    pub fn link(&mut self, turn: &mut Turn, peer: NodeId, up: bool, sends_hello: bool) {
         if !self.is_peer(peer) {
             return turn.ignore(Ignored::Stranger);
         }
@@ -396,27 +397,27 @@ impl Replica {
         self.transfers.remove(&peer);
         if up {
             self.links.up.insert(peer);
-            if speaks {
-                self.say_hello(turn, NodeSet::only(peer), true);
+            if sends_hello {
+                self.send_hello(turn, NodeSet::only(peer), true);
             }
         } else {
             self.links.up.remove(peer);
-            self.lose_touch(turn, peer);
+            self.link_lost(turn, peer);
         }
     }
 
     /// Repeats `Hello` on links whose peer has not answered.
-    pub(super) fn greet(&mut self, turn: &mut Turn) {
+    pub(super) fn retry_hello(&mut self, turn: &mut Turn) {
         let silent = self.links.up.difference(self.links.known());
         // A peer may have taken a delayed `Hello` of the old disk for a new one. Votes would show that, but a learner
         // sends none.
-        let asked = if self.is_running() && self.links.votes() { silent } else { self.links.up };
-        if !asked.is_empty() {
-            self.say_hello(turn, asked, true);
+        let targets = if self.is_running() && self.links.votes() { silent } else { self.links.up };
+        if !targets.is_empty() {
+            self.send_hello(turn, targets, true);
         }
     }
 
-    fn say_hello(&mut self, turn: &mut Turn, to: NodeSet, answer: bool) {
+    fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, answer: bool) {
         let hello = Hello {
             levels: (level::FIRST_LEVEL, self.links.level),
             node: self.me,
@@ -449,21 +450,21 @@ impl Replica {
             return self.fence(Fault::Refused { by: from, why: LinkRefusal::Disk });
         }
         let is_learner = self.links.is_learner(from, &hello);
-        let is_new = self.links.meet(from, &hello, turn.now);
+        let is_new = self.links.record_hello(from, &hello, turn.now);
         if is_new {
             turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {
             // It has not taken part in the bootstrap.
         } else if hello.bootstrapped.is_some() {
-            self.found(turn, hello.bootstrapped.clone());
+            self.bootstrap(turn, hello.bootstrapped.clone());
             self.links.agreed.insert(from);
         } else {
-            self.found(turn, None);
+            self.bootstrap(turn, None);
         }
         self.complete_bootstrap(turn, hello.complete);
         if hello.answer {
-            self.say_hello(turn, NodeSet::only(from), false);
+            self.send_hello(turn, NodeSet::only(from), false);
         }
         // The peer has this node's Hello by now: its own was the answer to it, or has just been answered.
         if is_new && let Some(launch) = &self.options.launch {
@@ -479,25 +480,25 @@ impl Replica {
         self.links.peer_mut(from).launch = Some(launch);
     }
 
-    /// Step 1 of bootstrap: every nonce is known, or a bootstrapped member has sent the list.
-    fn found(&mut self, turn: &mut Turn, told: Option<(ClusterId, Vec<DiskNonce>)>) {
+    /// Step 1 of the bootstrap: every nonce is known, or a bootstrapped member has sent the list.
+    fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
         if self.links.bootstrap.is_some() {
             return;
         }
-        let heard = Some(self.links.disks()).filter(|disks| !disks.is_empty());
-        let Some(nonces) = told.as_ref().map(|(_, nonces)| nonces.clone()).or(heard) else { return };
+        let seen_disks = Some(self.links.disks()).filter(|disks| !disks.is_empty());
+        let Some(nonces) = received.as_ref().map(|(_, nonces)| nonces.clone()).or(seen_disks) else { return };
         if nonces.len() != self.members().len() {
             return turn.ignore(Ignored::OutOfRange);
         }
         let cluster = self.configuration.cluster_id(&nonces);
-        if let Some((told, _)) = told
-            && told != cluster
+        if let Some((claimed, _)) = received
+            && claimed != cluster
         {
             return turn.ignore(Ignored::Stranger);
         }
         self.links.enter(self.members(), &nonces);
         self.links.bootstrap = Some((cluster, nonces.clone()));
-        turn.journal.found(cluster, nonces);
+        turn.journal.record_bootstrap(cluster, nonces);
         self.withheld.push(turn.journal, || Effect::Bootstrapped);
     }
 
@@ -505,21 +506,21 @@ impl Replica {
         self.links.bootstrapped = true;
         self.links.agreed.insert(self.me);
         self.complete_bootstrap(turn, false);
-        self.say_hello(turn, self.links.up, true);
+        self.send_hello(turn, self.links.up, true);
     }
 
-    /// Step 2 of bootstrap.
-    fn complete_bootstrap(&mut self, turn: &mut Turn, told: bool) {
+    /// Step 2 of the bootstrap.
+    fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
         if self.links.complete || !self.links.bootstrapped {
             return;
         }
         self.links.agreed.insert(self.me);
-        if told || self.links.votes && self.links.agreed == self.members() {
+        if peer_is_complete || self.links.votes && self.links.agreed == self.members() {
             self.links.complete = true;
             let cluster = self.links.cluster().expect("bootstrapped");
             turn.note(Note::Bootstrapped { cluster });
             self.await_leader(turn);
-            self.say_hello(turn, self.links.up, false);
+            self.send_hello(turn, self.links.up, false);
         }
     }
 
@@ -535,7 +536,8 @@ impl Replica {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         // A member of the same cluster knows this id with another disk or a later incarnation, so this node must not
-        // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a wrong setting.
+        // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a wrong
+        // setting.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
             // If this disk knows the bootstrap by now, the refusal answers a `Hello` from before that.

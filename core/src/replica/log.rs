@@ -29,9 +29,9 @@ pub const GAP_MAX: u64 = 1 << 16;
 /// largest segment. A directory that lost more is of no use to its cluster.
 const LOST_MAX: u64 = 1 << 24;
 
-/// Two neighbouring indexes in a journal that are further apart than any replica writes them.
+/// Two consecutive indexes in a journal that are further apart than any replica writes them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Apart(pub Index, pub Index);
+pub struct LogGap(pub Index, pub Index);
 
 /// Checks the indexes that a disk claims to hold, before the log allocates an entry for each index between them. `held`
 /// is ascending; everything up to `base` is in a snapshot, everything up to `commit_index` is committed.
@@ -43,22 +43,22 @@ pub fn check_reach(
     held: impl Iterator<Item = Index>,
     commit_index: Index,
     loss: bool,
-) -> Result<(), Apart> {
-    let most = if loss { GAP_MAX + LOST_MAX } else { GAP_MAX };
+) -> Result<(), LogGap> {
+    let gap_max = if loss { GAP_MAX + LOST_MAX } else { GAP_MAX };
     let mut last = base;
     for index in held {
-        if index > last.plus(most) {
-            return Err(Apart(last, index));
+        if index > last.plus(gap_max) {
+            return Err(LogGap(last, index));
         }
         last = index;
     }
-    let commit_index_max = if loss { last.plus(most) } else { last };
-    if commit_index > commit_index_max { Err(Apart(last, commit_index)) } else { Ok(()) }
+    let commit_index_max = if loss { last.plus(gap_max) } else { last };
+    if commit_index > commit_index_max { Err(LogGap(last, commit_index)) } else { Ok(()) }
 }
 
 /// The state of one index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entry {
+pub struct LogEntry {
     /// The newest acceptance, or the committed batch.
     pub accepted: Option<(View, Batch)>,
     /// Whether the batch in `accepted` is known to be committed.
@@ -70,7 +70,7 @@ pub struct Entry {
     pub certain: bool,
 }
 
-impl Entry {
+impl LogEntry {
     fn bytes(&self) -> u64 {
         self.accepted.as_ref().map_or(0, |(_, batch)| batch.bytes().len() as u64)
     }
@@ -95,7 +95,7 @@ pub struct Log {
     /// The digests of the last batches that were compacted away, at most a window of them. A candidate that still lacks
     /// them compares what it has accepted there. See [`choice`](super::choice).
     compacted: VecDeque<Digest>,
-    entries: VecDeque<Entry>,
+    entries: VecDeque<LogEntry>,
     commit_index: Index,
     /// The configurations that the log determines up to the commit index. Not known while the state up to the base is
     /// lost.
@@ -106,7 +106,7 @@ pub struct Log {
     grown: u64,
 }
 
-static BLANK: Entry = Entry { accepted: None, committed: false, unknown: None, certain: false };
+static BLANK: LogEntry = LogEntry { accepted: None, committed: false, unknown: None, certain: false };
 
 /// Two different batches are committed at this index: a fatal fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -148,14 +148,14 @@ impl Log {
         assert!(index <= self.commit_index, "only what is committed is compacted");
         let to = index.min(self.base().plus(at_most));
         while self.first <= to {
-            let gone = self.entries.pop_front().expect("entries reach up to the commit index");
-            assert!(gone.unknown.is_none(), "no payload below the commit index is unknown");
-            self.bytes -= gone.bytes();
+            let removed = self.entries.pop_front().expect("entries reach up to the commit index");
+            assert!(removed.unknown.is_none(), "no payload below the commit index is unknown");
+            self.bytes -= removed.bytes();
             self.first = self.first.next();
             if self.compacted.len() as u64 == WINDOW_MAX {
                 self.compacted.pop_front();
             }
-            let (_, batch) = gone.accepted.expect("a committed batch is here");
+            let (_, batch) = removed.accepted.expect("a committed batch is here");
             self.compacted.push_back(batch.digest());
         }
     }
@@ -165,20 +165,20 @@ impl Log {
     pub fn install(&mut self, base: Index, history: ConfigurationHistory) {
         assert!(base > self.commit_index, "an older snapshot never replaces a newer state");
         let known = usize::try_from(base.0 - self.base().0).unwrap_or(usize::MAX).min(self.entries.len());
-        for gone in self.entries.drain(..known) {
-            self.unknown -= u64::from(gone.unknown.is_some());
-            self.bytes -= gone.bytes();
+        for removed in self.entries.drain(..known) {
+            self.unknown -= u64::from(removed.unknown.is_some());
+            self.bytes -= removed.bytes();
         }
         (self.first, self.commit_index, self.history) = (base.next(), base, history);
         self.compacted.clear();
         self.advance_commit_index();
     }
 
-    /// Learns the configurations again that were lost with the state, from a snapshot at `index`. That must not be
+    /// Restores the configurations that were lost with the state, from a snapshot at `index`. That must not be
     /// below the base, nor above the commit index.
     pub fn restore_history(&mut self, index: Index, mut history: ConfigurationHistory) {
         for at in (index.next().0..=self.commit_index.0).map(Index) {
-            history.see(at, self.held(at));
+            history.observe(at, self.held(at));
         }
         self.history = history;
     }
@@ -205,15 +205,15 @@ impl Log {
 
     /// The last index whose record cannot be read.
     pub fn last_unknown(&self) -> Option<Index> {
-        // There are hardly ever any.
-        let place =
+        // Unreadable records are rare, so the scan is usually skipped.
+        let position =
             if self.unknown > 0 { self.entries.iter().rposition(|entry| entry.unknown.is_some()) } else { None };
-        place.map(|place| self.first.plus(place as u64))
+        position.map(|position| self.first.plus(position as u64))
     }
 
     /// The entry at `index`. It is blank if the index holds nothing or is compacted away.
-    pub fn at(&self, index: Index) -> &Entry {
-        self.place(index).and_then(|at| self.entries.get(at)).unwrap_or(&BLANK)
+    pub fn at(&self, index: Index) -> &LogEntry {
+        self.position(index).and_then(|at| self.entries.get(at)).unwrap_or(&BLANK)
     }
 
     /// Whether `index` is close enough to the last entry to be stored.
@@ -239,9 +239,9 @@ impl Log {
     }
 
     /// Restores an entry from the journal. [`check_reach`] must have accepted its index.
-    pub fn restore(&mut self, index: Index, entry: Entry) {
+    pub fn restore(&mut self, index: Index, entry: LogEntry) {
         self.unknown += u64::from(entry.unknown.is_some());
-        self.take_in(0, entry.bytes());
+        self.count_bytes(0, entry.bytes());
         *self.slot(index) = entry;
         self.advance_commit_index();
     }
@@ -250,13 +250,13 @@ impl Log {
     pub fn accept(&mut self, view: View, index: Index, batch: Batch) -> Result<Acceptance, Diverged> {
         let entry = self.slot(index);
         let before = entry.bytes();
-        let knew = entry.unknown.as_ref().filter(|unknown| unknown.committed);
-        if knew.is_some_and(|unknown| unknown.digest != batch.digest()) {
+        let lost_commit = entry.unknown.as_ref().filter(|unknown| unknown.committed);
+        if lost_commit.is_some_and(|unknown| unknown.digest != batch.digest()) {
             return Err(Diverged(index));
         }
         let repaired = entry.unknown.is_some();
-        // The replica knew this very batch to be committed and had lost its body. Now it has both again.
-        let committed = knew.is_some() && !entry.committed;
+        // The replica knew this batch to be committed and had lost its body. Now it has both again.
+        let committed = lost_commit.is_some() && !entry.committed;
         match &mut entry.accepted {
             Some((_, held)) if entry.committed && held.digest() != batch.digest() => return Err(Diverged(index)),
             Some((accepted, held)) if *accepted == view && held.digest() == batch.digest() && !repaired => {
@@ -271,7 +271,7 @@ impl Log {
             entry.unknown = None;
         }
         let now = entry.bytes();
-        self.take_in(before, now);
+        self.count_bytes(before, now);
         self.unknown -= u64::from(repaired);
         if committed {
             self.advance_commit_index();
@@ -282,7 +282,7 @@ impl Log {
     /// Marks the batch accepted at `index` committed. Returns `None` if it already was, else the batch and whether the
     /// entry was `certain`.
     pub fn commit(&mut self, index: Index) -> Option<(&Batch, bool)> {
-        let at = self.place(index).expect("the log begins above its base");
+        let at = self.position(index).expect("the log begins above its base");
         let entry = self.entries.get_mut(at).expect("only a batch at hand can be marked committed");
         assert!(entry.unknown.is_none(), "a hidden batch must not be committed");
         assert!(entry.accepted.is_some(), "only a batch at hand can be marked committed");
@@ -296,8 +296,8 @@ impl Log {
         self.entries[at].accepted.as_ref().map(|(_, batch)| (batch, was_certain))
     }
 
-    /// Stores a batch that is known to be committed, whatever was accepted before. Returns whether the commit is news,
-    /// and whether the batch itself is.
+    /// Stores a batch that is known to be committed, whatever was accepted before. Returns whether the commit is new,
+    /// and whether the batch is new.
     pub fn learn(&mut self, index: Index, batch: &Batch) -> Result<(bool, bool), Diverged> {
         if index < self.first {
             return Ok((false, false));
@@ -315,7 +315,7 @@ impl Log {
         entry.accepted = Some((view, batch.clone()));
         entry.committed = true;
         entry.certain = true;
-        self.take_in(before, batch.bytes().len() as u64);
+        self.count_bytes(before, batch.bytes().len() as u64);
         self.clear_unknown(index);
         self.advance_commit_index();
         Ok((true, !held))
@@ -329,8 +329,8 @@ impl Log {
     /// The entry at `index` as a promise reports it; `None` if the index holds nothing. Of a batch that is compacted
     /// away, it has the digest.
     pub fn promise_entry(&self, index: Index) -> Option<PromiseEntry> {
-        if let Some(place) = index.0.checked_sub(self.first_reported().0)
-            && let Some(digest) = self.compacted.get(place as usize)
+        if let Some(position) = index.0.checked_sub(self.first_reported().0)
+            && let Some(digest) = self.compacted.get(position as usize)
         {
             let unknown = Some(Unknown { view: View::ZERO, digest: *digest, committed: true });
             return Some(PromiseEntry {
@@ -342,7 +342,7 @@ impl Log {
                 certain: true,
             });
         }
-        let Entry { accepted, committed, unknown, certain } = self.at(index).clone();
+        let LogEntry { accepted, committed, unknown, certain } = self.at(index).clone();
         if accepted.is_none() && unknown.is_none() {
             return None;
         }
@@ -364,20 +364,20 @@ impl Log {
     }
 
     /// Position of `index` in `entries`, which may not reach that far.
-    fn place(&self, index: Index) -> Option<usize> {
+    fn position(&self, index: Index) -> Option<usize> {
         usize::try_from(index.0.checked_sub(self.first.0)?).ok()
     }
 
-    fn slot(&mut self, index: Index) -> &mut Entry {
-        let at = self.place(index).expect("the log begins above its base");
+    fn slot(&mut self, index: Index) -> &mut LogEntry {
+        let at = self.position(index).expect("the log begins above its base");
         while at >= self.entries.len() {
-            self.entries.push_back(Entry::default());
+            self.entries.push_back(LogEntry::default());
         }
         &mut self.entries[at]
     }
 
     /// Updates the byte counts: an entry of `before` bytes now has `now` bytes.
-    fn take_in(&mut self, before: u64, now: u64) {
+    fn count_bytes(&mut self, before: u64, now: u64) {
         self.bytes = self.bytes - before + now;
         self.grown += now;
     }
@@ -393,7 +393,7 @@ impl Log {
         while let Some((_, batch)) =
             self.entries.get(end).and_then(|entry| entry.accepted.as_ref().filter(|_| entry.committed))
         {
-            self.history.see(self.first.plus(end as u64), batch);
+            self.history.observe(self.first.plus(end as u64), batch);
             end += 1;
         }
         self.commit_index = self.base().plus(end as u64);
@@ -410,32 +410,32 @@ mod tests {
     }
 
     #[test]
-    fn recovered_indexes_may_be_as_far_apart_as_those_a_replica_stores() {
+    fn recovery_and_replica_have_the_same_gap_limit() {
         let check = |held: &[u64], commit_index, loss| {
             check_reach(Index::ZERO, held.iter().map(|index| Index(*index)), Index(commit_index), loss)
         };
         assert_eq!(check(&[], 0, false), Ok(()));
         assert_eq!(check(&[1, 2, GAP_MAX + 2], 2, false), Ok(()));
-        assert_eq!(check(&[1, 2, GAP_MAX + 3], 2, false), Err(Apart(Index(2), Index(GAP_MAX + 3))));
-        assert_eq!(check(&[GAP_MAX + 1], 0, false), Err(Apart(Index(0), Index(GAP_MAX + 1))));
-        assert_eq!(check(&[1, 2], 3, false), Err(Apart(Index(2), Index(3))), "a commit index above all that is held");
+        assert_eq!(check(&[1, 2, GAP_MAX + 3], 2, false), Err(LogGap(Index(2), Index(GAP_MAX + 3))));
+        assert_eq!(check(&[GAP_MAX + 1], 0, false), Err(LogGap(Index(0), Index(GAP_MAX + 1))));
+        assert_eq!(check(&[1, 2], 3, false), Err(LogGap(Index(2), Index(3))), "a commit index above all that is held");
         let far = GAP_MAX + LOST_MAX;
         assert_eq!(check(&[far, 2 * far], 3 * far, true), Ok(()));
-        assert_eq!(check(&[far + 1], 0, true), Err(Apart(Index(0), Index(far + 1))));
-        assert_eq!(check(&[1], u64::MAX - 1, true), Err(Apart(Index(1), Index(u64::MAX - 1))));
+        assert_eq!(check(&[far + 1], 0, true), Err(LogGap(Index(0), Index(far + 1))));
+        assert_eq!(check(&[1], u64::MAX - 1, true), Err(LogGap(Index(1), Index(u64::MAX - 1))));
         let above =
             |base, held, commit_index| check_reach(Index(base), [Index(held)].into_iter(), Index(commit_index), false);
         assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "a snapshot is as good as entries");
-        assert_eq!(above(7, 8 + GAP_MAX, 7), Err(Apart(Index(7), Index(8 + GAP_MAX))));
+        assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
         // `within_reach` and `check_reach` must have the same limit.
         let mut log = Log::above(Index::ZERO, history());
         assert!(log.within_reach(Index(GAP_MAX)) && !log.within_reach(Index(GAP_MAX + 1)));
-        log.restore(Index(7), Entry::default());
+        log.restore(Index(7), LogEntry::default());
         assert!(log.within_reach(Index(GAP_MAX + 7)) && !log.within_reach(Index(GAP_MAX + 8)));
     }
 
     #[test]
-    fn compacting_and_installing_keep_the_entries_above() {
+    fn compaction_and_snapshot_install_keep_later_entries() {
         let view = View { round: 1, node: crate::ids::NodeId(0) };
         let mut log = Log::above(Index::ZERO, history());
         for index in 1..=6 {

@@ -7,7 +7,7 @@
 //!
 //! | file | messages | purpose |
 //! | --- | --- | --- |
-//! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; found the cluster |
+//! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; bootstrap the cluster |
 //! | `view_change` | `PreVote`, `Prepare`, `Promise`, `Reject` | leader election: pre-vote and phase 1 |
 //! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches that promises name by digest |
 //! | `admission`, `request_queue`, `proposing` | client requests | admit and batch commands, propose them within the window |
@@ -24,7 +24,7 @@
 //! | `divergence` | `Diverged` | compare state hashes between replicas |
 //! | `lease` | heartbeat acknowledgements | leader leases for reads |
 //! | `epochs` | the first message of a later epoch | changes of the configuration |
-//! | `changes` | an operator's request | the leader's precautions before a change |
+//! | `changes` | an operator's request | the leader's checks before a change |
 //! | `learners` | `Standing` | disks without a vote: those that wait for one, and those that were removed |
 //!
 //! The other files send nothing: `leader` (a leader's state, and log time), `timers`, `choice` (what a new leader must
@@ -81,7 +81,7 @@ mod window;
 use crate::{
     batch::Batch,
     configuration::Configuration,
-    history::{ConfigurationHistory, Stretch},
+    history::{ConfigurationHistory, EpochConfiguration},
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
@@ -91,8 +91,8 @@ use crate::{
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
-use commit::{Incomplete, Learner};
-use congestion::Transfers;
+use commit::{CommitTracker, Incomplete};
+use congestion::BulkTransfers;
 use delegation::Delegations;
 use divergence::Checkpoints;
 use epochs::Epochs;
@@ -100,7 +100,7 @@ use forwarding::Forwards;
 use leader::Leader;
 use lease::Grants;
 use links::Links;
-use log::{Entry, Log};
+use log::{Log, LogEntry};
 use quorum_read::QuorumReads;
 use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
 use read_index::ReadIndexRequests;
@@ -110,15 +110,15 @@ use snapshot::Snapshots;
 use timers::{Timer, Timers};
 use transfer::Handover;
 use turn::{Effect, Turn, Withheld};
-use view_change::{Candidate, PreCandidate, Progress};
+use view_change::{Candidate, LeaderProgress, PreCandidate};
 
 /// The protocol state of one replica. Its durable part has been handed to the journal.
 #[derive(Clone, Debug)]
 pub struct Replica {
     me: NodeId,
     incarnation: Incarnation,
-    /// The configuration of the epoch in which this replica votes. It answers every question for a quorum, because only
-    /// views of that epoch are taken part in.
+    /// The configuration of the epoch in which this replica votes. It defines all quorums, because the replica takes
+    /// part only in views of that epoch.
     configuration: Configuration,
     epochs: Epochs,
     options: Options,
@@ -132,7 +132,7 @@ pub struct Replica {
     log: Log,
     withheld: Withheld,
     links: Links,
-    learner: Learner,
+    commits: CommitTracker,
     delegations: Delegations,
     forwards: Forwards,
     handover: Option<Handover>,
@@ -149,22 +149,22 @@ pub struct Replica {
     /// When that leader was last heard.
     contact: Time,
     /// When the link to the leader broke, if it has not been heard since.
-    parted: Option<Time>,
+    disconnected_at: Option<Time>,
     /// Until when bytes from that leader count as contact.
     trusted_until: Time,
-    transfers: Transfers,
+    transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
-    moved: Option<Time>,
+    bulk_activity_at: Option<Time>,
     /// Omitted batches that candidacies have fetched since a leader was last heard.
     fetched: BTreeMap<Index, Batch>,
     /// Number of this node's candidacies that timed out since then.
     timeouts: u32,
-    /// Whether it has left an election to members that lack fewer batches since then.
+    /// Whether this node has skipped an election since then, in favour of members that lag less.
     has_deferred: bool,
-    progress: Progress,
+    progress: LeaderProgress,
     timers: Timers,
     /// When the election timer was last reset.
-    quiet_since: Time,
+    election_reset_at: Time,
     /// When this leader last moved to a higher view by itself.
     renewed: Option<Time>,
     /// The commit index most recently handed to the journal.
@@ -182,11 +182,11 @@ enum Role {
 
 impl Replica {
     /// Builds a replica from the journal's recovered state. `history` is that of the recovered snapshot. The replica
-    /// votes on `stretch`, and sends only `Hello` until the cluster is bootstrapped.
+    /// votes in the epoch of `epoch_config`, and sends only `Hello` until the cluster is bootstrapped.
     pub fn new(
         config: &NodeConfig,
         recovered: Recovered,
-        (history, stretch): (ConfigurationHistory, Stretch),
+        (history, epoch_config): (ConfigurationHistory, EpochConfiguration),
         ticket: Ticket,
         now: Time,
         rng: &mut ChaCha8Rng,
@@ -195,7 +195,7 @@ impl Replica {
         for entry in recovered.entries {
             let certain = entry.certain || !recovered.loss;
             let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));
-            log.restore(entry.index, Entry { accepted, committed, unknown, certain });
+            log.restore(entry.index, LogEntry { accepted, committed, unknown, certain });
         }
         let identity = recovered.identity;
         let options = config.options.clone();
@@ -205,15 +205,18 @@ impl Replica {
         let mut replica = Self {
             me: config.node,
             incarnation: identity.incarnation,
-            epochs: Epochs::new(stretch.first, identity.entered.as_ref().is_some_and(|entered| entered.is_removed)),
+            epochs: Epochs::new(
+                epoch_config.first,
+                identity.entered.as_ref().is_some_and(|entered| entered.is_removed),
+            ),
             promised: identity.promised,
             promise_ticket: ticket,
             highest_round: identity.promised.round,
             role: Role::Follower,
             log,
             withheld: Withheld::default(),
-            links: Links::new(config, &identity, &stretch),
-            learner: Learner::new(recovered.commit_index.max(stretch.first.minus(1))),
+            links: Links::new(config, &identity, &epoch_config),
+            commits: CommitTracker::new(recovered.commit_index.max(epoch_config.first.minus(1))),
             delegations: Delegations::default(),
             forwards: Forwards::new(&options),
             handover: None,
@@ -227,26 +230,26 @@ impl Replica {
             grants: Grants::new(now),
             following: None,
             contact: Time::ZERO,
-            parted: None,
+            disconnected_at: None,
             trusted_until: Time::ZERO,
-            transfers: Transfers::new(),
-            moved: None,
+            transfers: BulkTransfers::new(),
+            bulk_activity_at: None,
             fetched: BTreeMap::new(),
             timeouts: 0,
             has_deferred: false,
-            progress: Progress::new(now),
+            progress: LeaderProgress::new(now),
             timers,
-            quiet_since: now,
+            election_reset_at: now,
             renewed: None,
             recorded_commit_index: recovered.commit_index,
             fault: None,
-            configuration: stretch.configuration,
+            configuration: epoch_config.configuration,
             options,
         };
         if recovered.snapshot.is_none() && recovered.base > Index::ZERO {
             replica.lose_state();
         }
-        replica.number_questions();
+        replica.rebase_request_numbers();
         replica
     }
 
@@ -268,7 +271,7 @@ impl Replica {
             return turn.ignore(why);
         }
         if self.is_ahead(&message) || !self.counts(from, &message) {
-            return self.hear_aside(turn, from, &message);
+            return self.handle_non_voting(turn, from, &message);
         }
         self.dispatch(turn, from, message);
     }
@@ -278,14 +281,14 @@ impl Replica {
         match message {
             PeerMessage::Hello(_) | PeerMessage::Refused { .. } => unreachable!("the caller handles these"),
             PeerMessage::Launched(launch) => self.launched(turn, from, launch),
-            PeerMessage::Standing(standing) => self.standing_received(turn, from, standing),
-            PeerMessage::PreVote { view } => self.pre_vote_asked(turn, from, view),
+            PeerMessage::Standing(status) => self.status_received(turn, from, status),
+            PeerMessage::PreVote { view } => self.pre_vote_received(turn, from, view),
             PeerMessage::PreVoteReply { view, missing_leader, promised } => {
-                self.pre_vote_answered(turn, from, view, missing_leader, promised);
+                self.pre_vote_reply_received(turn, from, view, missing_leader, promised);
             }
             PeerMessage::Prepare { view, from: first } => self.prepare(turn, from, view, first),
             PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
-            PeerMessage::BatchesAsk { view, wanted } => self.batches_asked(turn, from, view, &wanted),
+            PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(turn, from, view, &wanted),
             PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
             PeerMessage::Reject { view, promised } => self.rejected(turn, view, promised),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
@@ -295,7 +298,7 @@ impl Replica {
             PeerMessage::Missing { view, index, attempt } => self.missing(turn, from, view, index, attempt),
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 if self.links.incarnation(from).is_some_and(|known| incarnation > known) {
-                    self.links.doubt(from);
+                    self.links.unverify(from);
                     return turn.ignore(Ignored::Unverified);
                 }
                 self.accepted(turn, from, view, index, digest);
@@ -307,8 +310,8 @@ impl Replica {
             PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint } => {
                 self.heartbeat_acked(turn, from, view, round, incomplete_until, checkpoint.as_deref().copied());
             }
-            PeerMessage::Diverged { index, state_hash } => self.told_of_divergence(turn, from, index, state_hash),
-            PeerMessage::Fetch { nonce, from: first, to } => self.fetch_asked(turn, from, nonce, first, to),
+            PeerMessage::Diverged { index, state_hash } => self.divergence_reported(turn, from, index, state_hash),
+            PeerMessage::Fetch { nonce, from: first, to } => self.fetch_received(turn, from, nonce, first, to),
             PeerMessage::Entries { nonce, leading, entries } => {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
@@ -317,19 +320,19 @@ impl Replica {
             }
             PeerMessage::Probe(probe) => turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe)),
             PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
-            PeerMessage::Forward { nonce, batch, terms } => self.forward_asked(turn, from, nonce, &batch, &terms),
+            PeerMessage::Forward { nonce, batch, terms } => self.forward_received(turn, from, nonce, &batch, &terms),
             PeerMessage::Forwarded { nonce, outcome } => self.forwarded(turn, from, nonce, outcome),
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
             PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
-            PeerMessage::HighWaterAsk { nonce } => self.high_water_asked(turn, from, nonce),
+            PeerMessage::HighWaterAsk { nonce } => self.high_water_requested(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view } => {
-                self.high_water(turn, from, nonce, quorum_read::Reach { high, commit_index, view });
+                self.high_water(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
             }
-            PeerMessage::ReadIndexAsk { nonce } => self.read_index_asked(turn, from, nonce),
-            PeerMessage::ReadIndex { nonce, index } => self.read_index_told(turn, from, nonce, index),
+            PeerMessage::ReadIndexAsk { nonce } => self.read_index_requested(turn, from, nonce),
+            PeerMessage::ReadIndex { nonce, index } => self.read_index_received(turn, from, nonce, index),
             PeerMessage::Transfer { view } => self.transferred(turn, from, view),
             PeerMessage::Released { view } => self.released(turn, from, view),
-            PeerMessage::SnapshotAsk { above } => self.snapshot_asked(turn, from, above),
+            PeerMessage::SnapshotAsk { above } => self.snapshot_requested(turn, from, above),
             PeerMessage::SnapshotOffer { seal } => self.snapshot_offered(turn, from, seal),
             PeerMessage::SnapshotAck { seal, next } => self.snapshot_acked(turn, from, seal, next),
             PeerMessage::SnapshotChunk { seal, number, data } => {
@@ -484,12 +487,12 @@ impl Replica {
         self.lacks_state() || self.is_incomplete() || self.log.unknown_count() > 0
     }
 
-    /// The highest commit index that this replica has heard of, whether or not it has the entries.
+    /// The highest commit index that this replica knows of, whether or not it has the entries.
     pub fn known_commit_index(&self) -> Index {
-        self.learner.known_commit_index(&self.log)
+        self.commits.known_commit_index(&self.log)
     }
 
-    /// The leader to which clients should turn, as far as it is known.
+    /// The leader to which clients are referred, as far as it is known.
     pub fn leader(&self) -> Option<NodeId> {
         match self.role {
             Role::Leader(_) => Some(self.me),
@@ -550,21 +553,21 @@ impl Replica {
     /// leader, which is then followed.
     fn adopt(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
         assert!(view >= self.promised, "promises never go back");
-        let news = view > self.promised;
-        if news {
+        let is_higher = view > self.promised;
+        if is_higher {
             self.bind(turn, view);
         }
         if let Some(leader) = leader {
             self.following = Some(leader);
-            (self.contact, self.parted) = (turn.now, None);
+            (self.contact, self.disconnected_at) = (turn.now, None);
             self.trusted_until = turn.now + self.grace();
             self.end_election();
         }
-        if news || leader.is_some() {
+        if is_higher || leader.is_some() {
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(turn, StepDown::HigherView);
             }
-            self.put_off_election(turn);
+            self.reset_election_timer(turn);
         }
     }
 
@@ -597,7 +600,7 @@ impl Replica {
         if was_active {
             self.refuse_waiting(turn);
         }
-        self.put_off_election(turn);
+        self.reset_election_timer(turn);
         assert!(self.promised == view, "stepping down changes no promise");
     }
 
@@ -618,10 +621,10 @@ impl Replica {
         self.following = Some(self.me);
         self.role = Role::Leader(Box::new(leader));
         self.end_election();
-        self.compare_anew();
+        self.reset_comparisons();
     }
 
-    /// Forgets the attempts to elect a leader, because there is one.
+    /// Clears the election state, because there is a leader.
     #[inline]
     fn end_election(&mut self) {
         (self.timeouts, self.has_deferred) = (0, false);
@@ -640,9 +643,9 @@ impl Replica {
         self.index_requests.dismiss(turn);
     }
 
-    fn put_off_election(&mut self, turn: &mut Turn) {
+    fn reset_election_timer(&mut self, turn: &mut Turn) {
         let timeout = self.options.election_timeout;
-        self.quiet_since = turn.now;
+        self.election_reset_at = turn.now;
         self.timers[Timer::Election] = turn.now + timeout + jitter(turn.rng, timeout);
     }
 
@@ -651,7 +654,7 @@ impl Replica {
     }
 }
 
-/// How long a request to a peer may stay unanswered before it is repeated.
+/// How long a request to a peer may stay unanswered before it is retried.
 fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
 }

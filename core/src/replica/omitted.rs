@@ -1,8 +1,9 @@
 //! A candidate fetches the batches that promises have omitted (`BatchesAsk`, `Batches`).
 //!
-//! An election moves digests. [`super::choice`] decides each index from them, and the candidate fetches only the
-//! decided batches that it lacks, each from one member. Meanwhile it keeps the others from starting another election.
-//! It keeps the batches until there is a leader, so a candidacy that fails has not loaded the links in vain.
+//! An election transfers digests instead of large batches. [`super::choice`] decides each index from them, and the
+//! candidate fetches only the decided batches that it lacks, each from one member. Meanwhile it keeps the others from
+//! starting another election. It keeps the batches until there is a leader, so the next candidacy need not fetch them
+//! again.
 //!
 //! # Why it is safe
 //! A fetched batch is no vote and changes no decision: it only supplies the bytes for a digest that the answers of the
@@ -35,7 +36,7 @@ type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 pub(super) struct Omitted {
     wanted: Wanted,
     /// The member that was asked last, and when; `None` once it has answered.
-    asked: Option<(NodeId, Time)>,
+    pending: Option<(NodeId, Time)>,
 }
 
 impl Candidate {
@@ -44,7 +45,7 @@ impl Candidate {
     }
 
     pub(super) fn fetches_from(&self, peer: NodeId) -> bool {
-        self.omitted.asked.is_some_and(|(asked, _)| asked == peer)
+        self.omitted.pending.is_some_and(|(source, _)| source == peer)
     }
 }
 
@@ -55,7 +56,7 @@ impl Replica {
     pub(super) fn fetch_omitted(&mut self, turn: &mut Turn, wanted: Wanted) {
         let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else { return };
         omitted.wanted = wanted;
-        if omitted.asked.is_none() {
+        if omitted.pending.is_none() {
             self.ask_for_omitted(turn, None);
         }
     }
@@ -68,17 +69,17 @@ impl Replica {
         };
         let held = omitted.wanted.iter().take(CHUNK_ENTRIES).filter(|(_, (_, holders))| holders.contains(peer));
         let wanted = held.map(|(index, (digest, _))| (*index, *digest)).collect();
-        omitted.asked = Some((peer, turn.now));
+        omitted.pending = Some((peer, turn.now));
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
     }
 
-    /// Repeats a request whose answer is lost, and shows all members that this candidate is at work.
+    /// Retries a request whose answer is lost, and shows all members that this candidate is alive.
     pub(super) fn retry_omitted(&mut self, turn: &mut Turn) {
-        let Role::Candidate(Candidate { view, omitted: Omitted { asked: Some((peer, at)), .. }, .. }) = self.role
+        let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) = self.role
         else {
             return;
         };
-        if turn.now.since(at) >= self.retry_interval() && !self.may_be_under_way(turn, peer, at) {
+        if turn.now.since(at) >= self.retry_interval() && !self.may_be_in_flight(turn, peer, at) {
             return self.ask_for_omitted(turn, Some(peer));
         }
         turn.send(self.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
@@ -99,7 +100,7 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         let is_complete = omitted.wanted.is_empty();
-        let is_answer = omitted.asked.take_if(|(asked, _)| *asked == from || is_complete).is_some();
+        let is_answer = omitted.pending.take_if(|(source, _)| *source == from || is_complete).is_some();
         self.extend_candidacy(turn);
         if is_complete {
             self.conclude_promises(turn);
@@ -110,14 +111,14 @@ impl Replica {
 
     // ---- The acceptor.
 
-    pub(super) fn batches_asked(&mut self, turn: &mut Turn, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
+    pub(super) fn batches_requested(&mut self, turn: &mut Turn, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
         if view != self.promised {
             return turn.ignore(Ignored::OldView);
         }
-        self.put_off_election(turn);
+        self.reset_election_timer(turn);
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for &(index, digest) in wanted.iter().take(CHUNK_ENTRIES) {
             if let Some(batch) = self.log.find(index, digest).filter(|_| bytes < ANSWER_BYTES) {

@@ -1,12 +1,12 @@
 //! Pending reads: a queue of reads that wait for an answer from peers before they may be evaluated.
 //!
 //! ```text
-//!   arrived --(a question is sent)--> asked --(the answer names an index)--> draining --(that index is applied)--> out
+//!   arrived --(request sent)--> in flight --(answer names an index)--> draining --(index applied)--> out
 //! ```
 //!
-//! Only one question is in progress, and all reads that arrived before it share it. Later reads wait for the next
-//! question: they may have to see more than the peers knew when they were asked (H14). An answer is matched to its
-//! question by a number that is unique within this incarnation, and by whatever else the question `Q` remembers.
+//! Only one request to peers is in flight, and all reads that arrived before it share it. Later reads wait for the next
+//! request: they may have to see more than the peers knew when they were asked (H14). An answer is matched to its
+//! request by a number that is unique within this incarnation, and by the request state `Q`.
 
 use super::reads::Read;
 use crate::{
@@ -15,26 +15,26 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
-/// Reads in progress, and the current question.
+/// Reads in progress, and the current request.
 #[derive(Clone, Debug)]
 pub(super) struct PendingReads<Q> {
     arrived: Vec<Read>,
-    asked: Option<Asked<Q>>,
+    in_flight: Option<InFlight<Q>>,
     draining: VecDeque<Draining>,
-    /// Number of the last question in this incarnation.
+    /// Number of the last request in this incarnation.
     counter: u64,
 }
 
-/// The current question, and the reads that share it.
+/// The current request, and the reads that share it.
 #[derive(Clone, Debug)]
-pub(super) struct Asked<Q> {
+pub(super) struct InFlight<Q> {
     pub(super) number: u64,
-    pub(super) question: Q,
+    pub(super) request: Q,
     since: Time,
     reads: Vec<Read>,
 }
 
-/// Reads whose question is answered. They wait until `index` is applied.
+/// Reads whose request is answered. They wait until `index` is applied.
 #[derive(Clone, Debug)]
 struct Draining {
     index: Index,
@@ -44,83 +44,86 @@ struct Draining {
 
 impl<Q> Default for PendingReads<Q> {
     fn default() -> Self {
-        Self { arrived: Vec::new(), asked: None, draining: VecDeque::new(), counter: 0 }
+        Self { arrived: Vec::new(), in_flight: None, draining: VecDeque::new(), counter: 0 }
     }
 }
 
 impl<Q> PendingReads<Q> {
     /// Number of reads in progress.
     pub(super) fn len(&self) -> usize {
-        let asked = self.asked.as_ref().map_or(0, |asked| asked.reads.len());
-        self.arrived.len() + asked + self.draining.iter().map(|draining| draining.reads.len()).sum::<usize>()
+        let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.reads.len());
+        self.arrived.len() + in_flight + self.draining.iter().map(|draining| draining.reads.len()).sum::<usize>()
     }
 
-    /// Adds a read. It shares the next question.
+    /// Adds a read. It shares the next request.
     pub(super) fn push(&mut self, read: Read) {
         self.arrived.push(read);
     }
 
-    /// Whether the next question should be sent now.
-    pub(super) fn wants_question(&self) -> bool {
-        !self.arrived.is_empty() && self.asked.is_none()
+    /// Whether the next request should be sent now.
+    pub(super) fn wants_request(&self) -> bool {
+        !self.arrived.is_empty() && self.in_flight.is_none()
     }
 
     /// Whether any read still lacks an answer.
     pub(super) fn has_unanswered(&self) -> bool {
-        !self.arrived.is_empty() || self.asked.is_some()
+        !self.arrived.is_empty() || self.in_flight.is_some()
     }
 
-    /// Starts a question for all reads that have arrived. Returns the question's number.
-    pub(super) fn ask(&mut self, question: Q, now: Time) -> u64 {
-        assert!(self.asked.is_none(), "one question at a time");
+    /// Starts a request for all reads that have arrived. Returns the request's number.
+    pub(super) fn ask(&mut self, request: Q, now: Time) -> u64 {
+        assert!(self.in_flight.is_none(), "one question at a time");
         self.counter += 1;
         let reads = core::mem::take(&mut self.arrived);
-        self.asked = Some(Asked { number: self.counter, question, since: now, reads });
+        self.in_flight = Some(InFlight { number: self.counter, request, since: now, reads });
         self.counter
     }
 
-    pub(super) fn asked(&self) -> Option<&Asked<Q>> {
-        self.asked.as_ref()
+    pub(super) fn in_flight(&self) -> Option<&InFlight<Q>> {
+        self.in_flight.as_ref()
     }
 
-    pub(super) fn asked_mut(&mut self) -> Option<&mut Asked<Q>> {
-        self.asked.as_mut()
+    pub(super) fn in_flight_mut(&mut self) -> Option<&mut InFlight<Q>> {
+        self.in_flight.as_mut()
     }
 
-    /// The current question is answered: its reads must see everything up to `index`.
+    /// The current request is answered: its reads must see everything up to `index`.
     pub(super) fn answer(&mut self, index: Index) {
-        let Asked { since, reads, .. } = self.asked.take().expect("only a question is answered");
+        let InFlight { since, reads, .. } = self.in_flight.take().expect("only a question is answered");
         self.draining.push_back(Draining { index, since, reads });
     }
 
-    /// Ends the current question without an answer, and returns its reads.
-    pub(super) fn give_up_question(&mut self) -> Vec<Read> {
-        self.asked.take().map_or_else(Vec::new, |asked| asked.reads)
+    /// Ends the current request without an answer, and returns its reads.
+    pub(super) fn cancel_request(&mut self) -> Vec<Read> {
+        self.in_flight.take().map_or_else(Vec::new, |in_flight| in_flight.reads)
     }
 
-    /// Numbers the next questions from here on.
+    /// Raises the request counter to at least `number`.
     pub(super) fn number_from(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
 
-    /// Moves every read to the next question, because no answer so far counts any more.
+    /// Moves every read to the next request, because no answer so far counts any more.
     pub(super) fn ask_again(&mut self) {
         let answered = self.draining.drain(..).flat_map(|draining| draining.reads);
-        let asked = self.asked.take().into_iter().flat_map(|asked| asked.reads);
-        self.arrived = answered.chain(asked).chain(core::mem::take(&mut self.arrived)).collect();
+        let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);
+        self.arrived = answered.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
     }
 
     /// Removes the reads that have no answer yet.
     pub(super) fn take_unanswered(&mut self) -> Vec<Read> {
-        let mut taken = self.give_up_question();
+        let mut taken = self.cancel_request();
         taken.append(&mut self.arrived);
         taken
     }
 
-    /// Removes the reads whose question was asked before `time`; [`Time::NEVER`] removes all.
+    /// Removes the reads whose request was sent before `time`; [`Time::NEVER`] removes all.
     pub(super) fn take_older_than(&mut self, time: Time) -> Vec<Read> {
-        let mut taken = self.asked.take_if(|asked| asked.since < time).map_or_else(Vec::new, |asked| asked.reads);
-        // Questions are asked one at a time, so the oldest comes first.
+        let mut taken = self
+            .in_flight
+            .take_if(|in_flight| in_flight.since < time)
+            .map_or_else(Vec::new, |in_flight| in_flight.reads);
+        // Requests are sent one at a time, so the oldest comes first.
         while let Some(mut old) = self.draining.pop_front_if(|draining| draining.since < time) {
             taken.append(&mut old.reads);
         }
@@ -130,21 +133,21 @@ impl<Q> PendingReads<Q> {
         taken
     }
 
-    /// The reads of one answered question whose index is applied.
+    /// The reads of one answered request whose index is applied.
     pub(super) fn take_drained(&mut self, applied: Index) -> Option<Vec<Read>> {
         // Called after every step, and usually there is nothing to do.
         if self.draining.is_empty() {
             return None;
         }
-        let place = self.draining.iter().position(|draining| draining.index <= applied)?;
-        self.draining.remove(place).map(|draining| draining.reads)
+        let position = self.draining.iter().position(|draining| draining.index <= applied)?;
+        self.draining.remove(position).map(|draining| draining.reads)
     }
 
     /// Drops the reads of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        let asked = self.asked.iter_mut().map(|asked| &mut asked.reads);
+        let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.reads);
         let draining = self.draining.iter_mut().map(|draining| &mut draining.reads);
-        for reads in asked.chain(draining).chain([&mut self.arrived]) {
+        for reads in in_flight.chain(draining).chain([&mut self.arrived]) {
             reads.retain(|read| read.connection != connection);
         }
     }

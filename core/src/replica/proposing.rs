@@ -65,7 +65,7 @@ impl Replica {
         if leader.stalls {
             return refuse(turn, waiter, Refusal::NoStorage);
         }
-        if self.is_at_length() {
+        if self.is_log_full() {
             return refuse(turn, waiter, Refusal::OVERLOADED);
         }
         self.requests.enqueue(turn, &self.options, request);
@@ -79,7 +79,7 @@ impl Replica {
         self.index_requests.forget(connection);
         self.requests.forget(connection);
         self.forwards.forget(connection);
-        self.forget_command(connection);
+        self.forget_transfer_client(connection);
     }
 
     // ---- Proposing.
@@ -109,13 +109,13 @@ impl Replica {
         }
     }
 
-    /// When the next batch of commands is ready, if only time is missing.
+    /// When the next batch of commands is ready, if it waits only for a timer.
     #[inline]
     fn batch_at(&self, leader: &Leader, now: Time) -> Option<Time> {
-        self.requests.ripe_at(&self.options, now, leader.is_gathering(self.me))
+        self.requests.ready_at(&self.options, now, leader.is_gathering(self.me))
     }
 
-    /// When the next proposal becomes ready, if only time is missing. While the window is full, no timer makes a
+    /// When the next proposal becomes ready, if it waits only for a timer. While the window is full, no timer makes a
     /// proposal possible, only an acceptance does.
     pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -168,20 +168,20 @@ impl Replica {
 
     /// Whether a fetched entry at `index` could move this leader's window beyond the no-ops of a later view.
     pub(super) fn may_outrun(&self, leader: &Leader, index: Index) -> bool {
-        let is_news = || index > self.log.commit_index() && !self.log.at(index).committed;
-        self.configuration.index_exclusivity() && index > leader.recovered && is_news()
+        let is_new = || index > self.log.commit_index() && !self.log.at(index).committed;
+        self.configuration.index_exclusivity() && index > leader.recovered && is_new()
     }
 
     // ---- Opening the window.
 
-    /// Proposes the start of a restored cluster in place of opening the window, which then waits for it.
+    /// Proposes the start of a restored cluster instead of opening the window, which then waits for it.
     pub fn want_start(&mut self, start: Batch) {
         self.role.leader_mut().start = Some(start);
     }
 
     /// Whether the recovered range is committed, and a start after it, so that the window can open once they are
     /// applied.
-    pub fn wants_opening(&self) -> bool {
+    pub fn wants_to_open_window(&self) -> bool {
         let recovered = |leader: &Leader| {
             let last = leader.recovered.max(leader.window.last());
             !leader.opened && leader.start.is_none() && self.log.commit_index() >= last

@@ -12,21 +12,21 @@
 //! - Acceptances survive crashes, and an acceptance of which only the header survived still counts. A member with an
 //!   incomplete log does not answer, nor does it count itself in its own reads.
 //! - A round starts after all of its reads have arrived, and answers name the round and the incarnation, so no answer
-//!   to an earlier round is counted (H14). A question may be sent several times; any copy may be answered.
+//!   to an earlier round is counted (H14). A request may be sent several times; any copy may be answered.
 //! - Only answers of members in the reader's own epoch count ([`super::epochs`]).
 //!
 //! So everything that such a read must see is executed before it is evaluated. Only chosen batches are executed, so
 //! these reads agree with each other and with reads at the leader. An answer promises nothing durable: it is an upper
 //! bound. If it includes an acceptance that a crash then loses, the read only waits longer.
 //!
-//! # Why it ends
+//! # Why it is live
 //! Only chosen batches are executed, so a read may wait for an acceptance that failed, until a later leader has decided
 //! that index. Also, a phase 1 quorum may be out of reach where a phase 2 quorum is not. After an election timeout the
 //! read becomes a leader read, which needs neither: this node then treats it like any leader read that arrives here.
 
 use super::{
     Replica, Role,
-    pending_reads::{Asked, PendingReads},
+    pending_reads::{InFlight, PendingReads},
     reads::{Read, refuse},
     turn::Turn,
 };
@@ -40,7 +40,7 @@ use crate::{
 /// Quorum reads in progress at this replica.
 pub(super) type QuorumReads = PendingReads<Round>;
 
-/// The answers to the current question so far.
+/// The answers to the current request so far.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
     /// Members that have answered.
@@ -51,7 +51,7 @@ pub(super) struct Round {
 
 /// The content of a `HighWater` message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reach {
+pub(super) struct HighWaterReply {
     pub(super) high: Index,
     pub(super) commit_index: Index,
     pub(super) view: View,
@@ -66,15 +66,15 @@ impl Replica {
         if !self.is_running() || !self.links.votes() {
             return refuse(turn, &read, Refusal::NotReady);
         }
-        if self.has_no_room_for(&read, self.quorum_reads.len()) {
+        if self.is_read_queue_full(&read, self.quorum_reads.len()) {
             return refuse(turn, &read, Refusal::OVERLOADED);
         }
         self.quorum_reads.push(read);
     }
 
-    /// Whether reads wait for a question. Between two epochs nobody is asked.
+    /// Whether reads wait for a request. No request is sent between two epochs.
     pub(super) fn wants_high_water(&self) -> bool {
-        self.quorum_reads.wants_question() && self.takes_part()
+        self.quorum_reads.wants_request() && self.participates()
     }
 
     /// Starts a round for all reads that have arrived.
@@ -87,51 +87,57 @@ impl Replica {
 
     /// The highest index that this replica has accepted or knows to be chosen.
     fn high_index(&self) -> Index {
-        self.log.last().max(self.learner.known_commit_index(&self.log))
+        self.log.last().max(self.commits.known_commit_index(&self.log))
     }
 
-    pub(super) fn high_water_asked(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
+    pub(super) fn high_water_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
         if self.is_incomplete() {
             return turn.ignore(Ignored::Incomplete);
         }
-        let (high, commit_index, view) = (self.high_index(), self.learner.known_commit_index(&self.log), self.promised);
+        let (high, commit_index, view) = (self.high_index(), self.commits.known_commit_index(&self.log), self.promised);
         turn.send(NodeSet::only(from), PeerMessage::HighWater { nonce, high, commit_index, view });
     }
 
-    pub(super) fn high_water(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64), reach: Reach) {
+    pub(super) fn high_water(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        reach: HighWaterReply,
+    ) {
         let (incarnation, epoch) = (self.incarnation, self.epoch());
-        let Some(asked) = self
+        let Some(in_flight) = self
             .quorum_reads
-            .asked_mut()
-            .filter(|asked| nonce == (incarnation, asked.number) && reach.view.epoch() == epoch)
+            .in_flight_mut()
+            .filter(|in_flight| nonce == (incarnation, in_flight.number) && reach.view.epoch() == epoch)
         else {
             return turn.ignore(Ignored::Unasked);
         };
-        let round = &mut asked.question;
+        let round = &mut in_flight.request;
         round.answered.insert(from);
         round.high = round.high.max(reach.high);
         self.highest_round = self.highest_round.max(reach.view.round);
         // A leader learns about commits of other views in `commit` only, because these may be its own proposals.
         if !matches!(self.role, Role::Leader(_)) {
-            self.learner.hear_of(reach.commit_index);
+            self.commits.note_chosen(reach.commit_index);
             self.fetch_if_missing(turn, from);
         }
         self.conclude_quorum_reads(turn);
     }
 
     fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
-        let Some(&Asked { question: Round { answered, high }, .. }) = self.quorum_reads.asked() else { return };
+        let Some(&InFlight { request: Round { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
         if self.configuration.quorums().has_phase1_quorum(answered) {
             turn.note(Note::QuorumReadConfirmed { high, commit_index: self.log.commit_index() });
             self.quorum_reads.answer(high);
         }
     }
 
-    /// Repeats the question to members that have not answered, and gives up reads that have waited too long.
+    /// Retries the request to members that have not answered, and falls back to leader reads after a timeout.
     pub(super) fn retry_quorum_reads(&mut self, turn: &mut Turn) {
         self.give_up_quorum_reads(turn, self.reads_late_before(turn.now));
-        if let Some(Asked { number, question, .. }) = self.quorum_reads.asked() {
-            let silent = self.others().difference(question.answered);
+        if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
+            let silent = self.others().difference(request.answered);
             turn.send(silent, PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number) });
         }
     }

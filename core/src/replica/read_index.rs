@@ -20,7 +20,7 @@
 //! chosen batches, no matter which node leads by then. So the index stays valid even if this node promises a higher
 //! view, or if the leader is deposed.
 //!
-//! # Why it ends
+//! # Why it is live
 //! A leader that steps down tells every waiting follower, and a node that does not lead says so at once. A request is
 //! repeated until it is answered. After an election timeout, or when this replica learns of another view, its reads are
 //! refused as not done, with the leader named; that is always correct for a read. Reads that wait that long for the log
@@ -33,7 +33,7 @@
 
 use super::{
     Replica, Role,
-    pending_reads::{Asked, PendingReads},
+    pending_reads::{InFlight, PendingReads},
     reads::{Read, refuse},
     turn::Turn,
 };
@@ -51,11 +51,11 @@ pub(super) struct ReadIndexRequests {
     /// This replica's reads, and the leader that is asked about them.
     reads: PendingReads<NodeId>,
     /// At a leader: the newest request of each follower.
-    questions: BTreeMap<NodeId, Question>,
+    follower_requests: BTreeMap<NodeId, FollowerRequest>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Question {
+struct FollowerRequest {
     nonce: (Incarnation, u64),
     /// The heartbeat round that is to confirm the request, and the index noted; `None` until that round starts.
     noted: Option<(u64, Index)>,
@@ -79,7 +79,7 @@ impl ReadIndexRequests {
         }
     }
 
-    /// Numbers the next questions from here on.
+    /// Raises the request counter to at least `number`.
     pub(super) fn number_from(&mut self, number: u64) {
         self.reads.number_from(number);
     }
@@ -94,33 +94,33 @@ impl ReadIndexRequests {
 
     /// Tells every waiting follower that this node does not lead.
     pub(super) fn dismiss(&mut self, turn: &mut Turn) {
-        for (node, question) in core::mem::take(&mut self.questions) {
-            turn.send(NodeSet::only(node), PeerMessage::ReadIndex { nonce: question.nonce, index: None });
+        for (node, request) in core::mem::take(&mut self.follower_requests) {
+            turn.send(NodeSet::only(node), PeerMessage::ReadIndex { nonce: request.nonce, index: None });
         }
     }
 
     /// Moves all requests to the next round, because the leader moves to a new view.
     pub(super) fn confirm_again(&mut self) {
-        self.questions.values_mut().for_each(|question| question.noted = None);
+        self.follower_requests.values_mut().for_each(|request| request.noted = None);
     }
 
     /// Whether requests wait for a heartbeat round, and none of them is in one already.
     pub(super) fn want_round(&self) -> bool {
-        !self.questions.is_empty() && self.questions.values().all(|question| question.noted.is_none())
+        !self.follower_requests.is_empty() && self.follower_requests.values().all(|request| request.noted.is_none())
     }
 
     /// A heartbeat round starts. It confirms every request that has arrived by now.
     pub(super) fn begin_round(&mut self, round: u64, index: Index) {
-        for question in self.questions.values_mut() {
-            question.noted.get_or_insert((round, index));
+        for request in self.follower_requests.values_mut() {
+            request.noted.get_or_insert((round, index));
         }
     }
 
     /// Answers the requests whose round a phase 2 quorum has acknowledged.
     pub(super) fn confirm(&mut self, turn: &mut Turn, by_quorum: impl Fn(u64) -> bool) {
-        self.questions.retain(|node, question| {
-            let Some((_, index)) = question.noted.filter(|(round, _)| by_quorum(*round)) else { return true };
-            answer(turn, *node, question.nonce, index);
+        self.follower_requests.retain(|node, request| {
+            let Some((_, index)) = request.noted.filter(|(round, _)| by_quorum(*round)) else { return true };
+            answer(turn, *node, request.nonce, index);
             false
         });
     }
@@ -139,7 +139,7 @@ impl Replica {
         if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
             return Some(read);
         }
-        if self.has_no_room_for(&read, self.index_requests.reads.len()) {
+        if self.is_read_queue_full(&read, self.index_requests.reads.len()) {
             refuse(turn, &read, Refusal::OVERLOADED);
         } else {
             self.index_requests.reads.push(read);
@@ -148,7 +148,7 @@ impl Replica {
     }
 
     pub(super) fn wants_read_index(&self) -> bool {
-        self.index_requests.reads.wants_question() && self.takes_part()
+        self.index_requests.reads.wants_request() && self.participates()
     }
 
     /// Asks the leader for the index of all reads that have arrived.
@@ -165,7 +165,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn read_index_told(
+    pub(super) fn read_index_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -173,8 +173,9 @@ impl Replica {
         index: Option<Index>,
     ) {
         let incarnation = self.incarnation;
-        let answered = |asked: &Asked<NodeId>| nonce == (incarnation, asked.number) && asked.question == from;
-        if !self.index_requests.reads.asked().is_some_and(answered) {
+        let answered =
+            |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
+        if !self.index_requests.reads.in_flight().is_some_and(answered) {
             return turn.ignore(Ignored::Unasked);
         }
         match index {
@@ -182,22 +183,22 @@ impl Replica {
             // That node may not know the new leader. Clients are not referred back to it.
             None => {
                 let leader = self.following.filter(|leader| *leader != self.me && *leader != from);
-                let reads = self.index_requests.reads.give_up_question();
+                let reads = self.index_requests.reads.cancel_request();
                 reads.iter().for_each(|read| refuse(turn, read, Refusal::NotLeader { leader }));
             }
         }
     }
 
-    /// Reads that have waited for other members since before this time are given up. Between two epochs all are,
-    /// because nobody is asked, and a slow disk may take long to enter the next one.
+    /// Reads sent to other members before this time have timed out. Between two epochs all reads time out, because no
+    /// request is sent, and a slow disk may take long to enter the next one.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
-        if self.takes_part() { now - self.options.election_timeout } else { Time::NEVER }
+        if self.participates() { now - self.options.election_timeout } else { Time::NEVER }
     }
 
-    /// Repeats an unanswered request, and refuses reads that have waited too long.
+    /// Retries an unanswered request, and refuses reads that have timed out.
     pub(super) fn retry_read_index(&mut self, turn: &mut Turn) {
         self.give_up_read_index(turn, self.reads_late_before(turn.now));
-        if let Some(Asked { number, question: leader, .. }) = self.index_requests.reads.asked() {
+        if let Some(InFlight { number, request: leader, .. }) = self.index_requests.reads.in_flight() {
             let nonce = (self.incarnation, *number);
             turn.send(NodeSet::only(*leader), PeerMessage::ReadIndexAsk { nonce });
         }
@@ -212,21 +213,21 @@ impl Replica {
 
     // ---- The leader.
 
-    pub(super) fn read_index_asked(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
+    pub(super) fn read_index_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
         if !matches!(self.role, Role::Leader(_)) {
             return turn.send(NodeSet::only(from), PeerMessage::ReadIndex { nonce, index: None });
         }
-        let known = self.index_requests.questions.get(&from).is_some_and(|question| question.nonce >= nonce);
+        let known = self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
         if known {
             return turn.ignore(Ignored::Duplicate);
         }
         match self.leased(turn) {
             Some(index) => {
                 turn.note(Note::LeaseRead { index });
-                self.index_requests.questions.remove(&from);
+                self.index_requests.follower_requests.remove(&from);
                 answer(turn, from, nonce, index);
             }
-            None => _ = self.index_requests.questions.insert(from, Question { nonce, noted: None }),
+            None => _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, noted: None }),
         }
     }
 }

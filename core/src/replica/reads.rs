@@ -20,8 +20,8 @@
 //! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
 //! quorum can form without one of the members that still hold everything in memory.
 //!
-//! A slow disk is no stalled one, so a large write gets time for its bytes. The leader steps down within that time only
-//! if the others are an election timeout ahead of its disk.
+//! A slow disk is not a stalled disk, so the timeout grows with the size of a write. The leader steps down within that
+//! time only if the others are an election timeout ahead of its disk.
 
 use super::{
     Replica, Role,
@@ -61,14 +61,14 @@ pub(super) struct Reads {
     /// When the first of them arrived.
     since: Time,
     /// Reads whose round is in progress.
-    sent: VecDeque<Sent>,
+    sent: VecDeque<ReadRound>,
     /// Confirmed reads, each group with the index that must be applied first.
     confirmed: VecDeque<(Index, Vec<Read>)>,
 }
 
 /// Reads that share a heartbeat round.
 #[derive(Clone, Debug)]
-struct Sent {
+struct ReadRound {
     round: u64,
     /// The index that must be applied first.
     index: Index,
@@ -130,7 +130,7 @@ impl Replica {
                 refuse(turn, &read, refusal)
             };
         }
-        if self.has_no_room_for(&read, self.reads.len()) {
+        if self.is_read_queue_full(&read, self.reads.len()) {
             return refuse(turn, &read, Refusal::OVERLOADED);
         }
         match self.leased(turn) {
@@ -149,7 +149,7 @@ impl Replica {
 
     /// Whether `waiting` reads leave no room for another one. The limit is lower for longer queries, because it also
     /// bounds memory: 160 MiB at most with the default `reads_max`.
-    pub(super) fn has_no_room_for(&self, read: &Read, waiting: usize) -> bool {
+    pub(super) fn is_read_queue_full(&self, read: &Read, waiting: usize) -> bool {
         waiting >= (self.options.reads_max / (1 + read.payload.len() / 256)).max(1)
     }
 
@@ -172,12 +172,12 @@ impl Replica {
         // Reads that arrive during a round share the next one.
         let opened = matches!(&self.role, Role::Leader(leader) if leader.opened);
         let reads = !self.reads.fresh.is_empty() && self.reads.sent.is_empty();
-        opened && (reads || self.index_requests.want_round()) && self.takes_part()
+        opened && (reads || self.index_requests.want_round()) && self.participates()
     }
 
     pub(super) fn confirm_reads(&mut self, turn: &mut Turn) {
         if self.wants_confirm() {
-            self.beat(turn);
+            self.send_heartbeat(turn);
         }
     }
 
@@ -192,7 +192,7 @@ impl Replica {
     }
 
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
-    /// instead. Rounds for reads do not put it off, because steady reads would then prevent these checks.
+    /// instead. Rounds for reads do not postpone it, because steady reads would then prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let stalls = self.disk_stalls(turn);
         if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.disk_lags(turn) {
@@ -210,27 +210,27 @@ impl Replica {
         if !self.has_followers(leader, turn.now) {
             return self.become_follower(turn, StepDown::NoQuorum);
         }
-        self.beat(turn);
+        self.send_heartbeat(turn);
     }
 
     /// Starts a heartbeat round, which also confirms every read that has arrived by now.
-    pub(super) fn beat(&mut self, turn: &mut Turn) {
+    pub(super) fn send_heartbeat(&mut self, turn: &mut Turn) {
         let commit_index = self.advertised_commit_index();
         let others = self.others();
         let leader = self.role.leader();
         let index = self.read_index(leader);
-        let confirms = leader.opened && self.takes_part();
+        let confirms = leader.opened && self.participates();
         let leader = self.role.leader_mut();
         leader.round += 1;
         let (view, round) = (leader.view, leader.round);
-        if self.options.has_choice() {
-            leader.latency.asked(others, round, turn.now);
+        if self.options.selects_members() {
+            leader.latency.heartbeat_sent(others, round, turn.now);
         }
-        leader.lease.asked(round, turn.now);
+        leader.lease.heartbeat_sent(round, turn.now);
         if confirms && !self.reads.fresh.is_empty() {
             turn.note(Note::ReadNoted { index });
             let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.fresh));
-            self.reads.sent.push_back(Sent { round, index, since, at: turn.now, reads });
+            self.reads.sent.push_back(ReadRound { round, index, since, at: turn.now, reads });
         }
         if confirms {
             self.index_requests.begin_round(round, index);
@@ -250,7 +250,7 @@ impl Replica {
         };
         lease.acknowledged(by_quorum);
         while let Some(sent) = self.reads.sent.pop_front_if(|sent| by_quorum(sent.round)) {
-            let Sent { index, since, at, reads, .. } = sent;
+            let ReadRound { index, since, at, reads, .. } = sent;
             if self.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
                 let caller = reads.first().map(|read| read.caller.clone()).unwrap_or_default();
@@ -269,7 +269,7 @@ impl Replica {
             let promised = self.promised;
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        self.hear_leader(turn, view);
+        self.follow_leader(turn, view);
         if self.has_given_up_leader(turn) {
             return self.learn_commit_index(turn, view, commit_index);
         }
@@ -309,7 +309,7 @@ impl Replica {
         ack.round = ack.round.max(round);
         ack.received = turn.now;
         (ack.at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
-        leader.latency.answered(from, round, turn.now);
+        leader.latency.heartbeat_acked(from, round, turn.now);
         leader.fill_until(incomplete_until.map(|until| until.min(furthest)));
         self.compare_state(turn, from, checkpoint);
         self.confirm_rounds(turn);
@@ -323,9 +323,9 @@ impl Replica {
 
     /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within an election timeout.
     pub(super) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
-        let lately = leader.acks.iter().filter(|(_, ack)| now.since(ack.at) < self.options.election_timeout);
-        let heard: NodeSet = lately.map(|(node, _)| *node).collect();
-        self.configuration.quorums().has_phase2_quorum(heard.with(self.me))
+        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.at) < self.options.election_timeout);
+        let acked: NodeSet = recent.map(|(node, _)| *node).collect();
+        self.configuration.quorums().has_phase2_quorum(acked.with(self.me))
     }
 
     /// Called when the disk stops taking writes, or takes them again, so that a leader reacts at once.
@@ -339,19 +339,22 @@ impl Replica {
         if turn.journal.is_blocked() {
             return true;
         }
-        let room = turn.journal.full_since().filter(|_| self.is_at_length());
+        let room = turn.journal.full_since().filter(|_| self.is_log_full());
         let due = turn.journal.waiting_since().map(|since| since + turn.journal.transfer_time().min(self.grace()));
         Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
     }
 
     /// Whether this leader's disk has not answered for an election timeout, and the others had committed all of its
-    /// write by then. However large that is, their disks are faster. A part of it would prove nothing, because members
-    /// group their records differently.
+    /// write by then. Then their disks are faster, whatever the size of the write. A partial commit proves nothing,
+    /// because members group their records differently.
     fn disk_lags(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        // A proposal that was taken from its delegate is accepted again, and that waits although it is durable.
-        let lacks = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
+        // A proposal that was taken from its delegate is accepted again, and that acceptance waits for the disk
+        // although the proposal is durable.
+        let is_unsynced = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
-            && leader.earlier_commit_index().is_some_and(|index| lacks(index) && index >= turn.journal.last_in_round())
+            && leader
+                .earlier_commit_index()
+                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_in_round())
     }
 }

@@ -2,20 +2,21 @@
 //!
 //! A replica accepts a batch only if its view is not below the replica's promise. Promise and entry are durable before
 //! `Accepted` leaves. Acceptances are counted by distinct member for one (view, index, digest): an acceptance of
-//! another view, index or batch is a vote for something else. The batch is repeated to members that have not answered.
-//! A repeated `Accept` is answered again and not stored again. The leader sends before its own disk has synced. Its own
-//! acceptance counts only once durable, like every other; if the leader crashes before that, its view is never led
-//! again.
+//! another view, index or batch is a vote for something else. The batch is retransmitted to members that have not
+//! answered. A repeated `Accept` is answered again and not stored again. The leader sends before its own disk has
+//! synced. Its own acceptance counts only once durable, like every other; if the leader crashes before that, its view
+//! is never led again.
 //!
 //! # Large batches
-//! A [large](crate::batch::LARGE) batch is repeated by its digest (`AcceptDigest`), and so is one that a new leader has
-//! recovered. A member that holds a batch with that digest at that index accepts it, exactly as if it had been sent:
-//! the digest identifies the batch everywhere in this protocol. Any other member answers `Missing`, and gets the batch.
-//! The question travels behind the earlier copies, so a copy is sent again only if it was lost.
+//! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and so is one
+//! that a new leader has recovered. A member that holds a batch with that digest at that index accepts it, exactly as
+//! if it had been sent: the digest identifies the batch everywhere in this protocol. Any other member answers
+//! `Missing`, and gets the batch. `AcceptDigest` travels behind the earlier copies, so a copy is sent again only if it
+//! was lost.
 //!
-//! A follower that is a whole [send window](crate::send_window) behind the quorum is left out, but for one repetition
-//! with each heartbeat, whose answer opens its window again. So the leader's queue for it stays short, and it can vote
-//! soon if it is needed. It fetches the batches that were chosen without it.
+//! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
+//! retransmission with each heartbeat, whose answer opens its window again. So the leader's queue for it stays short,
+//! and it can vote soon if it is needed. It fetches the batches that were chosen without it.
 //!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates and the choice
 //! between them.
@@ -39,12 +40,12 @@ use crate::{
 };
 use alloc::{boxed::Box, vec::Vec};
 
-/// Maximum number of proposals repeated at once. The oldest come first; the others are repeated later.
+/// Maximum number of proposals retransmitted at once, the oldest first.
 pub(super) const RESEND_MAX: usize = 16;
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_MAX: u32 = 4;
-/// The least and the most bytes in flight at which a follower that is behind the quorum is left out.
+/// The minimum and maximum bytes in flight at which a follower that is behind the quorum is left out.
 const INFLIGHT_MIN: u64 = 32 << 10;
 const INFLIGHT_MAX: u64 = 32 << 20;
 
@@ -53,16 +54,16 @@ const INFLIGHT_MAX: u64 = 32 << 20;
 pub(super) struct Inflights {
     /// Each flight has the index of its batch as its number.
     pub(super) window: SendWindow,
-    /// When it last got a repetition in place of a batch.
-    asked: Time,
+    /// When the follower last got a digest instead of a batch.
+    retransmitted: Time,
 }
 
-/// Whether a message last sent at `sent`, and repeated `resent` times, is due again. The first repetition comes after
-/// `patience`.
-pub(super) fn is_late(now: Time, sent: Time, resent: u32, patience: Span, options: &Options) -> bool {
+/// Whether a message last sent at `sent`, and repeated `resent` times, is due again. The first retransmission comes
+/// after `retry_timeout`.
+pub(super) fn is_late(now: Time, sent: Time, resent: u32, retry_timeout: Span, options: &Options) -> bool {
     let interval = retry_interval(options);
     let wait = interval.times(1 << resent.min(BACKOFF_MAX)).min(options.election_timeout.max(interval));
-    now.since(sent) >= if resent == 0 { patience } else { wait }
+    now.since(sent) >= if resent == 0 { retry_timeout } else { wait }
 }
 
 /// The content of an `Accept` message.
@@ -80,7 +81,7 @@ impl Accept {
         PeerMessage::Accept { view, index, batch, commit_index, coordinator }
     }
 
-    /// The message for receivers that may have the batch. `attempt` is the number of repetitions.
+    /// The message for receivers that may have the batch. `attempt` is the number of retransmissions.
     pub(super) fn repetition(self, attempt: u32) -> PeerMessage {
         if !self.batch.is_large() {
             return self.message();
@@ -117,43 +118,43 @@ impl Replica {
         let (view, index) = (leader.view, leader.window.next());
         let digest = batch.digest();
         let coordinates = coordinator == self.me;
-        let asked = if coordinates { self.first_asked(turn.now, index, NodeSet::only(self.me)) } else { None };
+        let targets = if coordinates { self.initial_acceptors(turn.now, index, NodeSet::only(self.me)) } else { None };
         let leader = self.role.leader_mut();
-        leader.window.push(digest, turn.now, coordinator, asked);
+        leader.window.push(digest, turn.now, coordinator, targets);
         turn.note(Note::Proposed { view, index, digest, recovered });
         if coordinates {
-            let acceptors = asked.unwrap_or(self.others());
-            let (whole, asked_about) = match recovered {
+            let acceptors = targets.unwrap_or(self.others());
+            let (with_batch, with_digest) = match recovered {
                 true if batch.is_large() => (NodeSet::EMPTY, acceptors),
                 true => (acceptors, NodeSet::EMPTY),
                 false => self.reserve_inflight(turn.now, acceptors, index, &batch),
             };
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
-            turn.send_with(whole, || accept().message());
-            turn.send_with(asked_about, || accept().repetition(0));
+            turn.send_with(with_batch, || accept().message());
+            turn.send_with(with_digest, || accept().repetition(0));
         } else {
             turn.send(
                 NodeSet::only(coordinator),
                 PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
             );
         }
-        if asked.is_some() || !coordinates {
-            self.watch(turn.now);
+        if targets.is_some() || !coordinates {
+            self.arm_overdue_timer(turn.now);
         }
         self.store(turn, view, index, batch, coordinator);
     }
 
     /// The `acceptors` that have room for a batch, which is in flight to them from now on, and those of the others
-    /// that are due for a repetition.
+    /// that are due for a retransmission.
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, .. } = self.options;
         let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
-        let (mut whole, mut asked_about) = (NodeSet::EMPTY, NodeSet::EMPTY);
+        let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
-            let Inflights { window, asked } = inflights.entry(peer).or_insert_with(|| Inflights {
+            let Inflights { window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
                 window: SendWindow::new(Span(timeout.0 / 2), timeout, INFLIGHT_MAX),
-                asked: Time::ZERO,
+                retransmitted: Time::ZERO,
             });
             let is_full = window.in_flight() >= INFLIGHT_MIN && window.in_flight() >= window.capacity();
             let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
@@ -161,13 +162,13 @@ impl Replica {
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
             if !is_behind && !lacks_state {
                 window.send(now, index.0, batch.bytes().len() as u64);
-                whole.insert(peer);
-            } else if now.since(*asked) >= heartbeat {
-                *asked = now;
-                asked_about.insert(peer);
+                with_batch.insert(peer);
+            } else if now.since(*retransmitted) >= heartbeat {
+                *retransmitted = now;
+                with_digest.insert(peer);
             }
         }
-        (whole, asked_about)
+        (with_batch, with_digest)
     }
 
     /// Handles the answer of a member that lacks the batch of a proposal.
@@ -195,19 +196,19 @@ impl Replica {
         let Some(slot) = leader.window.get_mut(index) else {
             return turn.ignore(Ignored::NotProposed);
         };
-        let news = slot.digest == digest && slot.accepted.insert(from);
-        if !news || slot.chosen {
+        let is_new = slot.digest == digest && slot.accepted.insert(from);
+        if !is_new || slot.chosen {
             return turn.ignore(Ignored::Duplicate);
         }
         if !self.configuration.quorums().has_phase2_quorum(slot.accepted) {
             return;
         }
         slot.chosen = true;
-        if self.options.has_choice() && slot.is_first_try() {
+        if self.options.selects_members() && slot.is_first_try() {
             let took = turn.now.since(slot.sent);
             leader.latency.chosen_within(took);
             if self.options.thrifty == Thrifty::Auto {
-                leader.adaptive_thrifty.took(index, slot.asked.is_some(), took);
+                leader.adaptive_thrifty.record(index, slot.targets.is_some(), took);
             }
         }
         turn.note(Note::Chosen { view, index, digest });
@@ -217,15 +218,15 @@ impl Replica {
         self.commit(turn, index, Learned::Counted);
     }
 
-    /// Repeats proposals that are late: those of a delegate go to another delegate, the leader's own to every member
-    /// that has not answered.
+    /// Retransmits proposals that are late: those of a delegate go to another delegate, the leader's own to every
+    /// member that has not answered.
     pub(super) fn retry_proposals(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
         let (me, options) = (self.me, &self.options);
-        let (patience, interval) = (leader.latency.patience(options), retry_interval(options));
+        let (retry_timeout, interval) = (leader.latency.retry_timeout(options), retry_interval(options));
         let late = leader.window.waiting().filter(|(_, slot)| {
-            let patience = if slot.asked.is_some() || slot.coordinator != me { patience } else { interval };
-            is_late(turn.now, slot.sent, slot.resent, patience, options)
+            let retry_timeout = if slot.targets.is_some() || slot.coordinator != me { retry_timeout } else { interval };
+            is_late(turn.now, slot.sent, slot.resent, retry_timeout, options)
         });
         let late: Vec<Index> = late.map(|(index, _)| index).take(RESEND_MAX).collect();
         for index in late {
@@ -242,11 +243,11 @@ impl Replica {
         let leader = self.role.leader_mut();
         let slot = leader.window.get_mut(index).expect("a late batch is in flight");
         assert!(batch.digest() == slot.digest, "a leader's own proposal stays in its log while it leads");
-        if let Some(asked) = slot.asked.filter(|_| slot.resent == 0) {
+        if let Some(targets) = slot.targets.filter(|_| slot.resent == 0) {
             turn.note(Note::Widened { index });
             leader.latency.late_after(turn.now.since(slot.sent));
             leader.adaptive_thrifty.was_late();
-            for late in asked.difference(slot.accepted).iter() {
+            for late in targets.difference(slot.accepted).iter() {
                 leader.latency.suspect(late, turn.now, &self.options);
             }
         }
@@ -264,7 +265,7 @@ impl Replica {
         let slot = leader.window.at(index).expect("a late batch is in flight");
         leader.latency.late_after(turn.now.since(slot.sent));
         leader.latency.suspect(late, turn.now, &self.options);
-        let (view, tried) = (leader.view, leader.window.gives_up(index, late, turn.now));
+        let (view, tried) = (leader.view, leader.window.mark_delegate_late(index, late, turn.now));
         // Another delegate would need another copy, and the first one may only be slow.
         let next = if batch.is_large() { self.me } else { self.replacement(turn.now, tried) };
         turn.note(Note::Reassigned { index, from: late, to: next });
@@ -330,7 +331,7 @@ impl Replica {
             self.decline(turn, from, view, index, commit_index);
             return false;
         }
-        self.hear_of_view(turn, from, view);
+        self.observe_view(turn, from, view);
         true
     }
 
@@ -351,13 +352,13 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         if !self.log.within_reach(index) {
-            self.hear_of_view(turn, from, view);
+            self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             return turn.ignore(Ignored::OutOfRange);
         }
         if index <= self.log.base() {
             // The index is committed, and this may be the only replica left that can tell the sender.
-            self.hear_of_view(turn, from, view);
+            self.observe_view(turn, from, view);
             self.offer_snapshot(turn, view.node);
             return turn.ignore(Ignored::Duplicate);
         }
@@ -365,15 +366,15 @@ impl Replica {
     }
 
     /// Follows the leader of `view`, which is not below the promise.
-    pub(super) fn hear_leader(&mut self, turn: &mut Turn, view: View) {
+    pub(super) fn follow_leader(&mut self, turn: &mut Turn, view: View) {
         self.adopt(turn, view, Some(view.node));
     }
 
-    /// Joins `view`, which is not below the promise. Only a message of the leader itself counts as a sign of life, not
-    /// one of its delegate.
-    pub(super) fn hear_of_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    /// Joins `view`, which is not below the promise. Only a message of the leader itself counts as a liveness signal,
+    /// not one of its delegate.
+    pub(super) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if from == view.node || view > self.promised {
-            self.hear_leader(turn, view);
+            self.follow_leader(turn, view);
         }
     }
 
@@ -384,8 +385,8 @@ impl Replica {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
             Err(diverged) if coordinator == self.me => return self.diverged(diverged),
-            // A peer's proposal is no commit. A later view has overtaken its sender, and this replica has fetched the
-            // batch which that view committed.
+            // A peer's proposal is not a commit. A later view has overtaken its sender, and this replica has fetched
+            // the batch which that view committed.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.recorded {

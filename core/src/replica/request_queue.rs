@@ -8,10 +8,10 @@
 //! quorum, processor and this disk.
 //!
 //! # One copy in the log
-//! A repeated write that is queued or proposed already is not queued again: the new attempt takes over the place of
-//! the old one, whose outcome is then unknown. A large write that was executed already is proposed without its
-//! payload, to fetch the reply from its session. That is safe because a session never takes a sequence number for new
-//! again. Both only save bytes: sessions alone make a write take effect once.
+//! A repeated write that is queued or proposed already is not queued again: the new attempt replaces the old one, whose
+//! outcome is then unknown. A large write that was executed already is proposed without its payload, to fetch the reply
+//! from its session. That is safe because a session never treats an executed sequence number as new. Both only save
+//! bytes: sessions alone make a write take effect once.
 
 use super::{
     admission::{Backlog, Queued, Request, Room, Waiter, refuse},
@@ -20,7 +20,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    batch::{Batch, BatchBuilder, Command, LARGE, Stamp},
+    batch::{Batch, BatchBuilder, Command, LARGE_PAYLOAD_BYTES, Stamp},
     ids::{ConnectionId, Digest, Index, NodeId, Sequence, SessionId},
     interface::Note,
     message::{Refusal, RequestKey},
@@ -42,25 +42,26 @@ pub(super) struct RequestQueue {
     /// Kept to reuse its memory for every batch.
     builder: BatchBuilder,
     /// Batches proposed here and not executed yet.
-    waiting: VecDeque<Placed>,
+    waiting: VecDeque<ProposedBatch>,
     /// Recipients of the results for the commands of `waiting`, in the same order.
     waiters: VecDeque<Waiter>,
     /// This leader's proposals up to these indexes are executed, and durable on its disk.
     executed: Index,
     durable: Index,
-    pace: Pace,
-    /// Urgent commands filled the last batch, and an ordinary one was ready. It leads the next one, or it might starve.
+    throttle: Throttle,
+    /// Urgent commands filled the last batch, and an ordinary one was ready. That command goes first in the next batch,
+    /// to prevent starvation.
     is_ordinary_next: bool,
     /// The adaptive batching delay.
     batch_delay: BatchDelay,
 }
 
-/// Makes room for a learner. Under overload it would stay behind for ever, because its link is no wider than those that
-/// the load saturates. So the leader fills its window, lets it drain, and pauses for twice as long as that took. That
-/// leaves room even if the learner shares its link with a follower. It needs no estimate of the rate, which a paced
-/// sender cannot measure.
+/// Throttles proposals for a lagging learner. Under overload the learner would stay behind for ever, because its link
+/// is no wider than those that the load saturates. So the leader fills its window, lets it drain, and pauses for twice
+/// as long as that took. That leaves room even if the learner shares its link with a follower. It needs no estimate of
+/// the rate, which a throttled sender cannot measure.
 #[derive(Clone, Copy, Debug)]
-enum Pace {
+enum Throttle {
     /// No ordinary command is proposed before this time.
     PausedUntil(Time),
     BusySince(Time),
@@ -68,7 +69,7 @@ enum Pace {
 
 /// A proposed batch that is not executed yet.
 #[derive(Clone, Copy, Debug)]
-struct Placed {
+struct ProposedBatch {
     index: Index,
     digest: Digest,
     /// Number of commands in the batch.
@@ -80,7 +81,7 @@ struct Placed {
     durable: Option<Time>,
 }
 
-impl Placed {
+impl ProposedBatch {
     /// A report of the time that the commands spent in each phase, for a batch that was slow.
     #[cold]
     fn slow(&self, now: Time, batch: &Batch) -> Note {
@@ -96,12 +97,12 @@ impl Placed {
     }
 }
 
-/// The facts that a leader needs to cut its next batch.
+/// The inputs with which a leader cuts its next batch.
 pub(super) struct Cut<'a> {
     pub(super) index: Index,
     pub(super) stamp: Stamp,
     pub(super) has_executed: Executed<'a>,
-    /// Whether a learner is behind: see [`Pace`].
+    /// Whether a learner is behind: see [`Throttle`].
     pub(super) has_learner: bool,
 }
 
@@ -114,14 +115,14 @@ impl RequestQueue {
             waiters: VecDeque::new(),
             executed: Index::ZERO,
             durable: Index::ZERO,
-            pace: Pace::PausedUntil(Time::ZERO),
+            throttle: Throttle::PausedUntil(Time::ZERO),
             is_ordinary_next: false,
             batch_delay: BatchDelay::default(),
         }
     }
 
     /// Whether every proposed command has been executed here.
-    pub(super) fn nobody_waits(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.waiting.is_empty()
     }
 
@@ -130,7 +131,7 @@ impl RequestQueue {
         self.durable
     }
 
-    fn under_way(&self) -> usize {
+    fn in_flight(&self) -> usize {
         self.waiters.len() + self.backlog.len()
     }
 
@@ -138,7 +139,7 @@ impl RequestQueue {
     #[inline]
     pub(super) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
         self.backlog.admit(turn, options, 0, request);
-        self.batch_delay.arrived(turn.now, self.under_way());
+        self.batch_delay.arrived(turn.now, self.in_flight());
     }
 
     /// Lets a request take over an earlier attempt of the same write. Returns false if there is none.
@@ -158,17 +159,17 @@ impl RequestQueue {
 
     #[cold]
     fn take_over_proposal(&mut self, turn: &mut Turn, write: RequestKey, waiter: Waiter) -> Waiter {
-        let place = self.waiters.iter().position(|waiter| waiter.write() == Some(write));
-        let place = place.expect("a write that is not queued any more is proposed");
-        let mut at = place;
-        for Placed { index, digest, count, .. } in &self.waiting {
+        let position = self.waiters.iter().position(|waiter| waiter.write() == Some(write));
+        let position = position.expect("a write that is not queued any more is proposed");
+        let mut at = position;
+        for ProposedBatch { index, digest, count, .. } in &self.waiting {
             if at < *count {
-                forwarding::tell_places(turn, (*index, *digest), at as u32, [&waiter].into_iter());
+                forwarding::report_positions(turn, (*index, *digest), at as u32, [&waiter].into_iter());
                 break;
             }
             at -= count;
         }
-        core::mem::replace(&mut self.waiters[place], waiter)
+        core::mem::replace(&mut self.waiters[position], waiter)
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
@@ -177,10 +178,10 @@ impl RequestQueue {
         let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first) = (turn.now, cut.index, waiters.len());
-        let (begun, is_standing) = (backlog.since().unwrap_or(now), backlog.is_standing(now));
+        let (begun, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
             if let Command::Request { session, sequence, payload, .. } = &mut command
-                && payload.len() >= LARGE
+                && payload.len() >= LARGE_PAYLOAD_BYTES
                 && (cut.has_executed)(*session, *sequence)
             {
                 payload.clear();
@@ -197,22 +198,22 @@ impl RequestQueue {
             backlog.take_urgent(options, index.0, &mut room, &mut take);
         }
         self.is_ordinary_next = bytes == 0 && is_permitted && backlog.may_send_ordinary(now);
-        if cut.has_learner && is_standing && bytes > 0 && matches!(self.pace, Pace::PausedUntil(_)) {
-            self.pace = Pace::BusySince(now);
+        if cut.has_learner && is_congested && bytes > 0 && matches!(self.throttle, Throttle::PausedUntil(_)) {
+            self.throttle = Throttle::BusySince(now);
         }
         let batch = builder.finish(cut.stamp);
         let (digest, count) = (batch.digest(), batch.len());
-        forwarding::tell_places(turn, (index, digest), 0, waiters.range(first..));
+        forwarding::report_positions(turn, (index, digest), 0, waiters.range(first..));
         self.batch_delay.proposed();
         self.durable = self.durable.min(index.minus(1));
-        self.waiting.push_back(Placed { index, digest, count, begun, proposed: now, durable: None });
+        self.waiting.push_back(ProposedBatch { index, digest, count, begun, proposed: now, durable: None });
         (batch, room.origin.flatten())
     }
 
     /// Records when the proposal at `index` became durable on this disk.
     #[inline]
     pub(super) fn note_durable(&mut self, index: Index, now: Time) {
-        if let Ok(at) = self.waiting.binary_search_by_key(&index, |placed| placed.index) {
+        if let Ok(at) = self.waiting.binary_search_by_key(&index, |batch| batch.index) {
             self.waiting[at].durable.get_or_insert(now);
         }
         self.durable = self.durable.max(index);
@@ -223,33 +224,33 @@ impl RequestQueue {
     #[inline]
     fn acknowledge(&mut self, now: Time) {
         self.backlog.acknowledge(now, self.executed.min(self.durable).0);
-        if let Pace::BusySince(since) = self.pace
+        if let Throttle::BusySince(since) = self.throttle
             && self.backlog.window().in_flight() == 0
         {
             let longest = self.backlog.window().target().times(PAUSE_MAX);
-            self.pace = Pace::PausedUntil(now + now.since(since).times(2).min(longest));
+            self.throttle = Throttle::PausedUntil(now + now.since(since).times(2).min(longest));
         }
     }
 
-    /// When the pace permits ordinary commands; `None` until the window has drained.
+    /// When the throttle permits ordinary commands; `None` until the window has drained.
     #[inline]
     fn ordinary_at(&self, now: Time) -> Option<Time> {
-        match self.pace {
-            Pace::PausedUntil(until) => Some(until),
-            Pace::BusySince(since) => (now.since(since) < self.backlog.window().target()).then_some(since),
+        match self.throttle {
+            Throttle::PausedUntil(until) => Some(until),
+            Throttle::BusySince(since) => (now.since(since) < self.backlog.window().target()).then_some(since),
         }
     }
 
     /// Refuses all waiting clients. A queued command was not executed; a proposed one may still be.
     pub(super) fn refuse_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
         self.backlog.refuse_all(turn, leader);
-        self.pass_over(turn, Index(u64::MAX), leader);
+        self.refuse_up_to(turn, Index(u64::MAX), leader);
         *self = Self { batch_delay: self.batch_delay, ..Self::new(options) };
     }
 
     /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced it, so its results are unknown.
-    pub(super) fn pass_over(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
-        while let Some(Placed { count, .. }) = self.waiting.pop_front_if(|placed| placed.index <= index) {
+    pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+        while let Some(ProposedBatch { count, .. }) = self.waiting.pop_front_if(|batch| batch.index <= index) {
             self.give_up(turn, count, leader);
         }
     }
@@ -299,7 +300,7 @@ impl RequestQueue {
     /// When the next batch is ready to be proposed; `None` if it waits for more than time. A batch that is not full
     /// waits while the leader is `gathering`, and then for the batching delay.
     #[inline]
-    pub(super) fn ripe_at(&self, options: &Options, now: Time, gathering: bool) -> Option<Time> {
+    pub(super) fn ready_at(&self, options: &Options, now: Time, gathering: bool) -> Option<Time> {
         let since = self.backlog.since()?;
         let permitted = match self.backlog.may_send_urgent() {
             true => Time::ZERO,
@@ -308,7 +309,7 @@ impl RequestQueue {
         if self.backlog.fills_a_batch(options) {
             return Some(permitted);
         }
-        let delay = options.batch_interval.max(self.batch_delay.delay(self.under_way()));
+        let delay = options.batch_interval.max(self.batch_delay.delay(self.in_flight()));
         (!gathering).then(|| permitted.max(since + delay))
     }
 }

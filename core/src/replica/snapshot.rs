@@ -17,10 +17,10 @@
 //! later the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
 //! A snapshot does not contain its batches, so a leader cannot tell whether they are those it proposed. So it stops
-//! leading before it learns anything from a snapshot (H1), and accepts one only after it has waited in vain for
-//! acceptances in that range. For a candidate, installing is one more way to learn what is committed. It needs every
-//! committed index up to the compaction point of each member that promised, because those members no longer report what
-//! they accepted there (H6).
+//! leading before it learns anything from a snapshot (H1), and accepts one only after a proposal in that range has
+//! timed out. For a candidate, installing is one more way to learn what is committed. It needs every committed index up
+//! to the compaction point of each member that promised, because those members no longer report what they accepted
+//! there (H6).
 //!
 //! An `Accept` at or below the base is not answered, because the replica no longer knows whether it carries the
 //! committed batch. The replica offers its snapshot instead. From it, a leader that still waits for an answer learns
@@ -28,8 +28,8 @@
 //! everything up to the base is chosen. The leader then runs phase 1 again, and learns which batches those are
 //! ([`super::choice`]). A replica that has lost its state never leads.
 //!
-//! # Why it ends
-//! The receiver asks for one block at a time and repeats the request until the block arrives. Any member that offers an
+//! # Why it is live
+//! The receiver asks for one block at a time and retries the request until the block arrives. Any member that offers an
 //! identical snapshot can continue at the missing block. A sender does not replace its snapshot by a newer one during a
 //! transfer, unless its log grows too long.
 
@@ -56,18 +56,18 @@ const STALLS_MAX: u32 = 2;
 pub(super) struct Snapshots {
     receiving: Option<Receiving>,
     /// Received blocks that the node has not restored yet.
-    arrived: VecDeque<Arrived>,
+    arrived: VecDeque<SnapshotEvent>,
     /// The snapshot was lost, and with it the state up to the base. Nothing can be executed until another one is
     /// installed.
     lost: bool,
     /// The member asked last for a snapshot.
-    asked: Option<NodeId>,
+    last_source: Option<NodeId>,
     /// Blocks that peers wait for, while the disk reads them.
     sending: Vec<(NodeId, SnapshotSeal, u64)>,
     /// When a peer last asked for a block.
-    served: Option<Time>,
+    peer_served_at: Option<Time>,
     /// When a client last asked for a block.
-    copied: Option<Time>,
+    client_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     wanted: Index,
     /// `Log::grown` at the start of the latest snapshot, and at the start of the latest one that is durable.
@@ -85,9 +85,9 @@ struct Receiving {
     /// Number of blocks received.
     next: u64,
     /// Whether the next block has been requested.
-    asked: bool,
+    is_requested: bool,
     /// When a block was last requested.
-    asked_at: Time,
+    requested_at: Time,
     /// When a block last arrived, and how many requests since then were not answered.
     at: Time,
     stalls: u32,
@@ -95,7 +95,7 @@ struct Receiving {
 
 /// An event of a snapshot transfer, for the node that restores the state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Arrived {
+pub enum SnapshotEvent {
     /// Start a new, separate state, and drop one that was started before.
     Begin,
     /// The next bytes of the snapshot.
@@ -124,26 +124,27 @@ impl Replica {
         self.snapshots.receiving.as_ref().is_some_and(|receiving| receiving.stalls < STALLS_MAX)
     }
 
-    /// Repeats the request for the next block, or for a snapshot.
+    /// Retries the request for the next block, or for a snapshot.
     pub(super) fn retry_snapshot(&mut self, turn: &mut Turn) {
         let interval = self.retry_interval();
-        if let Some(Receiving { from, asked, asked_at, at, .. }) = self.snapshots.receiving
-            && (turn.now.since(at.max(asked_at)) < interval || asked && self.may_be_under_way(turn, from, asked_at))
+        if let Some(Receiving { from, is_requested, requested_at, at, .. }) = self.snapshots.receiving
+            && (turn.now.since(at.max(requested_at)) < interval
+                || is_requested && self.may_be_in_flight(turn, from, requested_at))
         {
             return;
         }
         if let Some(receiving) = &mut self.snapshots.receiving {
             // If a received block is still being written, the delay is this disk's, not the sender's.
-            if receiving.asked {
-                (receiving.stalls, receiving.asked_at) = (receiving.stalls.saturating_add(1), turn.now);
+            if receiving.is_requested {
+                (receiving.stalls, receiving.requested_at) = (receiving.stalls.saturating_add(1), turn.now);
                 let (seal, next) = (receiving.seal, receiving.next);
                 turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
             }
         }
         if self.snapshots.lost && !self.receives_snapshot() {
-            let last = self.snapshots.asked.or(self.following);
-            self.snapshots.asked = next_after(self.sources(), last);
-            if let Some(peer) = self.snapshots.asked {
+            let last = self.snapshots.last_source.or(self.following);
+            self.snapshots.last_source = next_after(self.sources(), last);
+            if let Some(peer) = self.snapshots.last_source {
                 turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.log.base() });
             }
         }
@@ -155,13 +156,13 @@ impl Replica {
         if !plausible || !(1..u64::MAX / 2).contains(&seal.index.0) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.learner.hear_of_all(seal.index);
-        self.learner.forget_fetch_from(from);
+        self.commits.note_commit_index(seal.index);
+        self.commits.forget_fetch_from(from);
         if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.keeps_snapshots() {
             return turn.ignore(Ignored::Duplicate);
         }
         let overtaken = match &self.role {
-            Role::Leader(leader) => seal.index > self.log.commit_index() && leader.waits_in_vain(seal.index),
+            Role::Leader(leader) => seal.index > self.log.commit_index() && leader.is_stalled_up_to(seal.index),
             _ => false,
         };
         if overtaken {
@@ -175,7 +176,7 @@ impl Replica {
                     return turn.ignore(Ignored::Duplicate);
                 }
                 (receiving.from, receiving.at, receiving.stalls) = (from, turn.now, 0);
-                receiving.asked = false;
+                receiving.is_requested = false;
             }
             Some(receiving) if receiving.from != from && receiving.stalls < STALLS_MAX => {
                 return turn.ignore(Ignored::Duplicate);
@@ -184,15 +185,15 @@ impl Replica {
                 let (index, state_hash) = (seal.index, seal.state_hash);
                 turn.journal.draft_snapshot(index, state_hash, seal.block, turn.out);
                 self.begin_snapshot();
-                self.snapshots.arrived = VecDeque::from([Arrived::Begin]);
+                self.snapshots.arrived = VecDeque::from([SnapshotEvent::Begin]);
                 let at = turn.now;
                 self.snapshots.receiving =
-                    Some(Receiving { seal, from, next: 0, asked: false, asked_at: at, at, stalls: 0 });
+                    Some(Receiving { seal, from, next: 0, is_requested: false, requested_at: at, at, stalls: 0 });
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
         turn.note(Note::Receiving { from, index: seal.index, number });
-        self.go_on_receiving(turn);
+        self.continue_receiving(turn);
     }
 
     /// Whether a snapshot is newer than the state here, or replaces the one that was lost.
@@ -213,21 +214,21 @@ impl Replica {
         if receiving.seal != seal || receiving.from != from {
             return turn.ignore(Ignored::Unasked);
         }
-        if receiving.next != number || !receiving.asked || number >= seal.blocks() {
+        if receiving.next != number || !receiving.is_requested || number >= seal.blocks() {
             return turn.ignore(Ignored::Duplicate);
         }
         if data.len() != seal.bytes_of(number) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        (receiving.at, receiving.stalls, receiving.asked) = (turn.now, 0, false);
+        (receiving.at, receiving.stalls, receiving.is_requested) = (turn.now, 0, false);
         receiving.next += 1;
         turn.journal.write_block(&data, turn.out);
-        self.snapshots.arrived.push_back(Arrived::Block(data));
+        self.snapshots.arrived.push_back(SnapshotEvent::Block(data));
     }
 
-    /// Requests the next block once the last one is durable. Gives up a transfer that is no longer needed.
+    /// Requests the next block once the last one is durable. Aborts a transfer that is no longer needed.
     #[inline]
-    pub fn go_on_receiving(&mut self, turn: &mut Turn) {
+    pub fn continue_receiving(&mut self, turn: &mut Turn) {
         if let Some(Receiving { seal, .. }) = self.snapshots.receiving {
             self.ask_for_next(turn, seal);
         }
@@ -235,11 +236,11 @@ impl Replica {
 
     fn ask_for_next(&mut self, turn: &mut Turn, seal: SnapshotSeal) {
         if !self.can_use(&seal) && !turn.journal.is_sealing() {
-            return self.give_snapshot_up(turn);
+            return self.abort_snapshot_transfer(turn);
         }
         let Some(receiving) = &mut self.snapshots.receiving else { return };
-        if turn.journal.wants_block() && !receiving.asked && receiving.next < seal.blocks() {
-            (receiving.asked, receiving.asked_at) = (true, turn.now);
+        if turn.journal.wants_block() && !receiving.is_requested && receiving.next < seal.blocks() {
+            (receiving.is_requested, receiving.requested_at) = (true, turn.now);
             let next = receiving.next;
             turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
         }
@@ -251,19 +252,19 @@ impl Replica {
     }
 
     /// The next event of the transfer that the node has not seen.
-    pub fn take_arrived(&mut self) -> Option<Arrived> {
+    pub fn take_snapshot_event(&mut self) -> Option<SnapshotEvent> {
         self.snapshots.arrived.pop_front()
     }
 
     /// The received snapshot, if every block is durable, so that it can be sealed.
     pub fn received(&self, turn: &Turn) -> Option<SnapshotSeal> {
         let receiving = self.snapshots.receiving.as_ref()?;
-        let whole = receiving.next == receiving.seal.blocks() && turn.journal.wants_block();
-        whole.then_some(receiving.seal)
+        let is_complete = receiving.next == receiving.seal.blocks() && turn.journal.wants_block();
+        is_complete.then_some(receiving.seal)
     }
 
-    /// Gives up the transfer: the snapshot is damaged or no longer needed.
-    pub fn give_snapshot_up(&mut self, turn: &mut Turn) {
+    /// Aborts the transfer: the snapshot is damaged or no longer needed.
+    pub fn abort_snapshot_transfer(&mut self, turn: &mut Turn) {
         let Some(receiving) = self.snapshots.receiving.take() else { return };
         self.snapshots.arrived.clear();
         turn.journal.abandon_snapshot(turn.out);
@@ -284,11 +285,11 @@ impl Replica {
         } else {
             self.log.restore_history(index, history);
         }
-        self.forget_states();
+        self.clear_checkpoints();
         let leader = self.following.filter(|leader| *leader != self.me);
-        self.requests.pass_over(turn, index, leader);
-        self.forwards.pass_over(turn, index, leader);
-        self.learner.hear_of_all(index);
+        self.requests.refuse_up_to(turn, index, leader);
+        self.forwards.refuse_up_to(turn, index, leader);
+        self.commits.note_commit_index(index);
         self.compact_to(index);
         self.after_commit(turn);
         self.conclude_promises(turn);
@@ -301,21 +302,21 @@ impl Replica {
 
     // ---- Sending.
 
-    pub(super) fn snapshot_asked(&mut self, turn: &mut Turn, from: NodeId, above: Index) {
+    pub(super) fn snapshot_requested(&mut self, turn: &mut Turn, from: NodeId, above: Index) {
         if above == Index::ZERO || above.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
         }
         self.links.lags(from, turn.now);
-        self.learner.hear_of_all(above);
+        self.commits.note_commit_index(above);
         if turn.journal.snapshot().is_none_or(|seal| seal.index < above) {
             self.want_snapshot(above);
         }
         self.offer_snapshot(turn, from);
-        if matches!(&self.role, Role::Leader(leader) if leader.waits_in_vain(above)) {
+        if matches!(&self.role, Role::Leader(leader) if leader.is_stalled_up_to(above)) {
             // The sender can neither vote in that range any more nor say what is committed. After a new phase 1 this
             // leader knows that the range is chosen, and needs no votes there.
             let promised = self.promised;
-            self.told_of_higher_promise(turn, promised);
+            self.higher_promise_seen(turn, promised);
         }
     }
 
@@ -332,7 +333,7 @@ impl Replica {
         if turn.journal.snapshot() != Some(&seal) {
             return self.offer_snapshot(turn, from);
         }
-        self.snapshots.served = Some(turn.now);
+        self.snapshots.peer_served_at = Some(turn.now);
         if self.snapshots.sending.iter().any(|(to, _, _)| *to == from) {
             return turn.ignore(Ignored::Duplicate);
         }
@@ -343,8 +344,8 @@ impl Replica {
 
     /// Sends a block that the disk has read to the peer that waits for it. After a failed read the peer asks again.
     pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
-        let waits = |(_, of, which): &mut (NodeId, SnapshotSeal, u64)| *of == seal && *which == number;
-        let Some((to, _, _)) = self.snapshots.sending.extract_if(.., waits).next() else { return };
+        let is_requested = |(_, of, which): &mut (NodeId, SnapshotSeal, u64)| *of == seal && *which == number;
+        let Some((to, _, _)) = self.snapshots.sending.extract_if(.., is_requested).next() else { return };
         if let BlockRead::Done(data) = read {
             turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { seal: Box::new(seal), number, data });
         }
@@ -355,9 +356,9 @@ impl Replica {
         self.snapshots.wanted = self.snapshots.wanted.max(above);
     }
 
-    /// Records that a client copies the newest snapshot, which is then not replaced without need.
+    /// Records that a client copies the newest snapshot, which is then not replaced unless necessary.
     pub fn keep_snapshot(&mut self, now: Time) {
-        self.snapshots.copied = Some(now);
+        self.snapshots.client_served_at = Some(now);
     }
 
     // ---- Taking snapshots, and compaction.
@@ -385,27 +386,27 @@ impl Replica {
         let by_count = interval > 0 && applied.0 - applied.0 % interval > newest.0;
         let (growth, grown) = (self.options.snapshot_growth, self.log.grown() - self.snapshots.grown);
         let by_growth = growth > 0 && grown >= growth.max(length);
-        let sending = self.is_recent(self.snapshots.served, now);
+        let sending = self.is_recent(self.snapshots.peer_served_at, now);
         // A backup does not postpone a snapshot that is due by length: a slow client must not let the log fill up.
-        let copying = self.is_recent(self.snapshots.copied, now);
-        let by_length = self.is_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
+        let copying = self.is_recent(self.snapshots.client_served_at, now);
+        let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
         let by_need = newest < self.snapshots.wanted && self.snapshots.wanted <= applied;
         by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
     }
 
     /// Whether a transfer is in progress whose last block was asked for at `at`.
     fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
-        let patience = Span(self.options.election_timeout.0.saturating_mul(2));
-        at.is_some_and(|at| now.since(at) < patience)
+        let timeout = Span(self.options.election_timeout.0.saturating_mul(2));
+        at.is_some_and(|at| now.since(at) < timeout)
     }
 
     /// Whether the log has reached its maximum length, so that no new commands are accepted.
-    pub(super) fn is_at_length(&self) -> bool {
-        self.options.journal.persistence != Persistence::None && self.is_filled(1)
+    pub(super) fn is_log_full(&self) -> bool {
+        self.options.journal.persistence != Persistence::None && self.is_log_filled(1)
     }
 
     /// Whether the log has reached its maximum length (`part` 1) or half of it (`part` 2).
-    fn is_filled(&self, part: u64) -> bool {
+    fn is_log_filled(&self, part: u64) -> bool {
         let Options { length, length_bytes, .. } = &self.options;
         self.log.len() * part >= *length || self.log.bytes() * part >= *length_bytes
     }
@@ -415,7 +416,7 @@ impl Replica {
     pub fn compact_to(&mut self, index: Index) {
         self.snapshots.grown = self.snapshots.begun;
         let before = core::mem::replace(&mut self.snapshots.newest, index);
-        let to = if self.is_filled(2) { index } else { before };
+        let to = if self.is_log_filled(2) { index } else { before };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
 

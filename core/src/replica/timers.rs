@@ -10,13 +10,13 @@ use core::ops::{Index, IndexMut};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Timer {
-    /// Requests that were not answered are repeated.
+    /// Unanswered requests are retried.
     Retry,
     /// The next batch sent to a delegate, or to a quorum only, is late and goes to other peers.
     Overdue,
     /// The leader sends a heartbeat.
     Heartbeat,
-    /// A pre-vote starts, or a candidacy is given up.
+    /// A pre-vote starts, or a candidacy times out.
     Election,
 }
 
@@ -77,10 +77,10 @@ impl Replica {
         }
     }
 
-    /// Repeats every kind of request that was not answered.
+    /// Retries every kind of unanswered request.
     fn retry(&mut self, turn: &mut Turn) {
         self.timers[Timer::Retry] = turn.now + self.retry_interval();
-        self.greet(turn);
+        self.retry_hello(turn);
         if self.is_running() {
             self.retry_promises(turn);
             self.retry_late(turn);
@@ -90,14 +90,14 @@ impl Replica {
             self.retry_fetch(turn);
             self.retry_quorum_reads(turn);
             self.retry_read_index(turn);
-            self.report_standing(turn);
+            self.report_status(turn);
             self.leave_if_removed(turn);
         }
     }
 
     /// The next time at which [`Replica::wake`] or [`Replica::end_turn`] has something to do.
     pub fn deadline(&self, now: Time, next_expiry: Option<Time>) -> Time {
-        // Asked after every step. This is quicker than the minimum of an iterator.
+        // Called after every step. This is faster than the minimum of an iterator.
         let timer = Timer::ALL.into_iter().fold(Time::NEVER, |first, timer| first.min(self.due(timer)));
         self.proposal_at(now, next_expiry).map_or(timer, |proposal| proposal.min(timer))
     }

@@ -1,6 +1,6 @@
 //! Leadership transfer: a leader hands over to another member (`Transfer`, and with leases `Released`).
 //!
-//! A leader does so when it is shut down, or when a client commands it; then it continues as a follower. It proposes
+//! A leader does so when it is shut down, or when a client requests it; then it continues as a follower. It proposes
 //! nothing new and waits until all its proposals are executed. Then it stops leading, and asks a healthy follower to
 //! start a candidacy at once. It keeps running until it hears from the new leader, because the election may need its
 //! promise. So a planned shutdown costs clients a round trip or two instead of an election.
@@ -11,12 +11,12 @@
 //! nothing depends on it: if the message is lost, or the remaining proposals take longer than an election timeout, the
 //! followers miss their leader and elect another as usual.
 //!
-//! If a client commanded the transfer and the proposals are not executed within an election timeout, the leader
+//! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
 //! resumes. That is safe because nothing has been given up by then: it asks the successor in the same step in which it
 //! stops leading, never before. Until then it keeps its view, its window, its followers and its lease, and has only
 //! paused. Once it has stopped, it never leads that view again.
 //!
-//! A leader that has to move to a higher view meanwhile gives up the commanded transfer, and says so.
+//! A leader that has to move to a higher view meanwhile aborts the requested transfer, and reports that to the client.
 //!
 //! Leases that followers have granted would keep them from promising the successor's view ([`super::lease`]). A leader
 //! answers no read by its lease once it has stopped leading, so it releases the lease: `Transfer` tells the successor,
@@ -39,9 +39,9 @@ use alloc::{
 pub(super) struct Handover {
     /// The view that ends with it.
     view: View,
-    /// When the transfer is given up.
+    /// When the transfer times out.
     until: Time,
-    /// The client that commanded it and waits for the outcome, and the number of its request.
+    /// The client that requested it and waits for the outcome, and the number of its request.
     waiter: Option<(ConnectionId, u64)>,
 }
 
@@ -56,8 +56,8 @@ impl Replica {
     }
 
     fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
-        // An earlier transfer may still wait for news of its successor, which has returned the leadership since.
-        self.end_command(turn, Err(Refusal::Deposed { leader: None }));
+        // An earlier transfer may still wait for a message from its successor, which has returned the leadership since.
+        self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.role.leader_mut();
         leader.successor = Some(to);
         let until = turn.now + self.options.election_timeout;
@@ -72,58 +72,58 @@ impl Replica {
         Some(to)
     }
 
-    // ---- Commanded by a client.
+    // ---- Requested by a client.
 
-    /// A client commands a transfer. It is answered when the transfer has succeeded or failed.
-    pub fn transfer_asked(&mut self, turn: &mut Turn, who: (ConnectionId, u64), to: Option<NodeId>) {
+    /// A client requests a transfer. It is answered when the transfer has succeeded or failed.
+    pub fn transfer_requested(&mut self, turn: &mut Turn, client: (ConnectionId, u64), to: Option<NodeId>) {
         match self.choose_successor(turn, to) {
-            Ok(to) => self.hand_over(turn, to, Some(who)),
-            Err(refusal) => respond(turn, who, Err(refusal)),
+            Ok(to) => self.hand_over(turn, to, Some(client)),
+            Err(refusal) => respond(turn, client, Err(refusal)),
         }
     }
 
     /// The members that could lead at once, the fastest first.
     fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        let able = |node: &NodeId| !self.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
-        self.by_latency(now).map(|(_, node)| node).filter(able)
+        let eligible = |node: &NodeId| !self.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
+        self.by_latency(now).map(|(_, node)| node).filter(eligible)
     }
 
     fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
         let Role::Leader(leader) = &self.role else { return Err(self.not_leader()) };
-        let no = |why: String| Err(Refusal::NoTransfer(why));
+        let refuse = |why: String| Err(Refusal::NoTransfer(why));
         if let Some(next) = leader.successor {
-            return no(format!("a transfer to {next} is under way"));
+            return refuse(format!("a transfer to {next} is under way"));
         }
         if !leader.opened {
-            return no("the leader has only just been elected".to_string());
+            return refuse("the leader has only just been elected".to_string());
         }
         if self.boundary().is_some() {
-            return no("the configuration is changing".to_string());
+            return refuse("the configuration is changing".to_string());
         }
-        let mut able = self.successors(turn.now);
+        let mut eligible = self.successors(turn.now);
         let answers = |to| self.by_latency(turn.now).any(|(_, node)| node == to);
         match to {
-            Some(to) if to == self.me => no(format!("{to} leads already")),
-            Some(to) if !self.members().contains(to) => no(format!("{to} is not a member")),
-            Some(to) if !answers(to) => no(format!("{to} does not answer the leader")),
-            Some(to) if !able.any(|node| node == to) => no(format!("{to} waits for a snapshot of the state")),
+            Some(to) if to == self.me => refuse(format!("{to} leads already")),
+            Some(to) if !self.members().contains(to) => refuse(format!("{to} is not a member")),
+            Some(to) if !answers(to) => refuse(format!("{to} does not answer the leader")),
+            Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
             Some(to) => Ok(to),
-            None => {
-                able.next().map_or_else(|| no("no other member answers the leader and has a state".to_string()), Ok)
-            }
+            None => eligible
+                .next()
+                .map_or_else(|| refuse("no other member answers the leader and has a state".to_string()), Ok),
         }
     }
 
-    /// Advances a transfer that a client commanded; while the node runs there is no other kind. If the proposals are
+    /// Advances a transfer that a client requested; while the node runs there is no other kind. If the proposals are
     /// not executed in time, this node resumes leading.
     #[inline]
-    pub fn proceed_with_command(&mut self, turn: &mut Turn) {
+    pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
         if let Some(Handover { view, .. }) = self.handover {
-            self.conclude_command(turn, view);
+            self.conclude_requested_transfer(turn, view);
         }
     }
 
-    fn conclude_command(&mut self, turn: &mut Turn, view: View) {
+    fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
         if !self.proceed_with_transfer(turn) {
             return;
         }
@@ -136,38 +136,38 @@ impl Replica {
             Role::Follower if self.promised > view && following.is_some() => Ok(()),
             _ => Err(Refusal::Deposed { leader: following }),
         };
-        self.end_command(turn, result);
+        self.end_requested_transfer(turn, result);
     }
 
-    /// The leader is about to move to a higher view, in which it proposes again.
-    pub(super) fn interrupt_command(&mut self, turn: &mut Turn) {
+    /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
+    pub(super) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
         if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
             let why = "the leader had to move to a higher view".to_string();
-            self.end_command(turn, Err(Refusal::NoTransfer(why)));
+            self.end_requested_transfer(turn, Err(Refusal::NoTransfer(why)));
         }
     }
 
-    /// The client's connection is closed. The transfer goes on.
-    pub(super) fn forget_command(&mut self, connection: ConnectionId) {
+    /// Forgets the client of a closed connection. The transfer continues.
+    pub(super) fn forget_transfer_client(&mut self, connection: ConnectionId) {
         if let Some(handover) = &mut self.handover {
             handover.waiter.take_if(|(waits, _)| *waits == connection);
         }
     }
 
-    fn end_command(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
-        if let Some(who) = self.handover.take().and_then(|handover| handover.waiter) {
-            respond(turn, who, result);
+    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
+        if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
+            respond(turn, client, result);
         }
     }
 
     /// Completes the transfer once every proposal is executed and answered. Returns whether this node has nothing left
-    /// to do: another leader was heard, or the time is up.
+    /// to do: another leader was heard, or the transfer has timed out.
     pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
         let Some(Handover { view, until, .. }) = self.handover else { return true };
         if let Role::Leader(leader) = &self.role
             && let Some(to) = leader.successor
             && self.log.commit_index() >= leader.window.last()
-            && self.requests.nobody_waits()
+            && self.requests.is_drained()
         {
             self.become_follower(turn, StepDown::Transferred);
             if self.configuration.lease().is_some() {
@@ -183,8 +183,8 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        let able = matches!(self.role, Role::Follower) && !self.disk_stalls(turn) && self.may_stand();
-        if view != self.promised || !able {
+        let eligible = matches!(self.role, Role::Follower) && !self.disk_stalls(turn) && self.may_campaign();
+        if view != self.promised || !eligible {
             return turn.ignore(Ignored::OldView);
         }
         self.grants.release(from);
@@ -192,7 +192,7 @@ impl Replica {
             return turn.ignore(Ignored::Leased);
         }
         self.following = None;
-        self.stand(turn, View { round: self.highest_round + 1, node: self.me });
+        self.campaign(turn, View { round: self.highest_round + 1, node: self.me });
     }
 
     pub(super) fn released(&mut self, turn: &mut Turn, from: NodeId, view: View) {

@@ -80,7 +80,7 @@ pub enum Effect {
 }
 
 /// Maximum number of effects held back. Beyond it the replica accepts nothing more until the disk catches up, and peers
-/// repeat their requests.
+/// retry their requests.
 pub const WITHHELD_MAX: usize = 1 << 16;
 
 /// Effects that wait for the disk, in the order in which they were caused.

@@ -18,19 +18,19 @@
 //! stale `Prepare` never deposes a leader, and a replica stuck on a high promise joins again (H16).
 //!
 //! # When a link breaks
-//! A process that dies takes its links with it, and every peer notices at once. So a follower whose link to the leader
-//! breaks waits only for its patience: two heartbeats or a quarter of the election timeout, whichever is longer. That
-//! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
-//! pre-vote. A broken link proves nothing, just like an election timeout: the leader stays as long as no phase 1 quorum
-//! misses it, and a follower that hears it again follows it again.
+//! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader
+//! breaks waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is
+//! longer. That is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and
+//! starts a pre-vote. A broken link proves nothing, just like an election timeout: the leader stays as long as no phase
+//! 1 quorum misses it, and a follower that hears it again follows it again.
 //!
 //! # When a leader cannot commit
 //! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum take no writes.
 //! Other members could perhaps commit, but those that the leader reaches do not miss it. So a follower also counts its
-//! leader as missing once a batch that it has accepted stays open for [`OPEN_MAX`] election timeouts. That has no
-//! effect until another member, which cannot hear the leader, starts a pre-vote. While nobody does, the leader goes on
-//! to answer reads. If a lease keeps the follower from supporting the other member, it grants that leader no further
-//! one.
+//! leader as missing once a batch that it has accepted stays uncommitted for [`STALL_TIMEOUTS`] election timeouts. That
+//! has no effect until another member, which cannot hear the leader, starts a pre-vote. Until then, the leader
+//! continues to answer reads. If a lease keeps the follower from supporting the other member, the follower stops
+//! renewing that lease.
 //!
 //! # When a client suggests an election
 //! A client whose requests fail may suggest an election. The suggestion starts a pre-vote before the election timer
@@ -84,7 +84,7 @@ const BACKOFF_MAX: u32 = 3;
 const MISSED_HEARTBEATS: u64 = 3;
 
 /// A follower counts its leader as missing if it commits nothing for this many election timeouts.
-const OPEN_MAX: u64 = 2;
+const STALL_TIMEOUTS: u64 = 2;
 
 /// A pre-vote: the node asks its peers whether they would promise `view`.
 #[derive(Clone, Debug)]
@@ -98,16 +98,16 @@ pub(super) struct PreCandidate {
 
 /// Whether the leader that this follower hears gets its batches committed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Progress {
+pub(super) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
-    /// Since when a batch of that view is open there. At the last heartbeat, if none was.
+    /// Since when a batch of that view is uncommitted at that index. The time of the last heartbeat if there is none.
     since: Time,
     /// Whether this follower grants the leader no further lease.
     is_given_up: bool,
 }
 
-impl Progress {
+impl LeaderProgress {
     pub(super) fn new(now: Time) -> Self {
         Self { next: (View::ZERO, Index::ZERO), since: now, is_given_up: false }
     }
@@ -146,53 +146,53 @@ impl Replica {
             self.become_follower(turn, StepDown::TimedOut);
             self.timeouts = (self.timeouts + 1).min(BACKOFF_MAX);
         }
-        self.put_off_election(turn);
+        self.reset_election_timer(turn);
         // Clients must not be referred to a leader that has gone silent.
         self.following = None;
         let bound = self.bound_until(self.me);
         if turn.now < bound {
             // This node has granted a lease that may still be relied on, so it cannot promise a view of its own. The
-            // same heartbeat bound all followers: jitter keeps them from standing all at once.
+            // same heartbeat bound all followers: jitter keeps them from campaigning all at once.
             self.timers[Timer::Election] = bound + jitter(turn.rng, self.options.heartbeat);
             return;
         }
         if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_deferred, true) {
-            // It would have to fetch everything before it leads. Another member may lack less.
+            // This node would have to catch up before it leads. Another member may lag less.
             return;
         }
         // With a stalled disk the view could not become durable, and without a state nothing could be executed.
-        if !self.disk_stalls(turn) && self.may_stand() {
+        if !self.disk_stalls(turn) && self.may_campaign() {
             self.start_pre_vote(turn);
         }
     }
 
     /// The link to `peer` broke. If `peer` is the leader, its process may have ended.
-    pub(super) fn lose_touch(&mut self, turn: &mut Turn, peer: NodeId) {
-        if matches!(self.role, Role::Follower) && self.following == Some(peer) && self.parted.is_none() {
-            self.parted = Some(turn.now);
-            let due = turn.now + self.patience() + jitter(turn.rng, self.options.heartbeat);
+    pub(super) fn link_lost(&mut self, turn: &mut Turn, peer: NodeId) {
+        if matches!(self.role, Role::Follower) && self.following == Some(peer) && self.disconnected_at.is_none() {
+            self.disconnected_at = Some(turn.now);
+            let due = turn.now + self.reconnect_timeout() + jitter(turn.rng, self.options.heartbeat);
             self.timers[Timer::Election] = self.timers[Timer::Election].min(due);
         }
     }
 
     /// How long to wait for the leader to reconnect after its link broke.
-    fn patience(&self) -> Span {
+    fn reconnect_timeout(&self) -> Span {
         let Options { heartbeat, election_timeout, .. } = &self.options;
         heartbeat.times(2).max(Span(election_timeout.0 / 4))
     }
 
     /// A client suggests an election because its requests fail.
     pub fn suggested(&mut self, turn: &mut Turn) {
-        let patience = match self.following {
+        let timeout = match self.following {
             Some(_) => self.options.heartbeat.times(MISSED_HEARTBEATS),
             None => self.options.election_timeout,
         };
         let heeded = self.is_running()
             && matches!(self.role, Role::Follower)
-            && turn.now.since(self.quiet_since) >= patience
+            && turn.now.since(self.election_reset_at) >= timeout
             && turn.now >= self.bound_until(self.me)
             && !self.disk_stalls(turn)
-            && self.may_stand();
+            && self.may_campaign();
         turn.note(Note::Suggested { heeded });
         if heeded {
             self.start_pre_vote(turn);
@@ -208,38 +208,39 @@ impl Replica {
         self.conclude_pre_vote(turn);
     }
 
-    pub(super) fn pre_vote_asked(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(super) fn pre_vote_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
         if self.following == Some(from) {
-            // It does not lead any more, whatever it still sends.
+            // The sender no longer leads, so its bulk data no longer counts as contact.
             self.trusted_until = Time::ZERO;
         }
         let missing_leader = self.misses_leader(turn.now) && turn.now >= self.bound_until(from);
         let reply = PeerMessage::PreVoteReply { view, missing_leader, promised: self.promised };
         turn.send(NodeSet::only(from), reply);
         let bound = turn.now < self.bound_until(from);
-        self.progress.is_given_up |= bound && matches!(self.role, Role::Follower) && self.leads_in_vain(turn.now);
+        self.progress.is_given_up |= bound && matches!(self.role, Role::Follower) && self.is_leader_stalled(turn.now);
     }
 
-    /// Notes, with each heartbeat, whether the leader makes progress. Returns whether it gets no answer any more.
+    /// Notes, with each heartbeat, whether the leader makes progress. Returns whether this follower has stopped
+    /// acknowledging it.
     pub(super) fn has_given_up_leader(&mut self, turn: &Turn) -> bool {
         let next = (self.promised, self.log.commit_index().next());
-        let is_open = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
+        let is_uncommitted = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
         // A member whose own disk stalls could not support another leader.
-        if next != self.progress.next || !is_open || self.disk_stalls(turn) {
-            self.progress = Progress { next, since: turn.now, is_given_up: false };
+        if next != self.progress.next || !is_uncommitted || self.disk_stalls(turn) {
+            self.progress = LeaderProgress { next, since: turn.now, is_given_up: false };
         }
         self.progress.is_given_up
     }
 
     /// Whether the leader has not committed its next batch for too long.
-    fn leads_in_vain(&self, now: Time) -> bool {
-        now.since(self.progress.since) >= self.options.election_timeout.times(OPEN_MAX)
+    fn is_leader_stalled(&self, now: Time) -> bool {
+        now.since(self.progress.since) >= self.options.election_timeout.times(STALL_TIMEOUTS)
     }
 
-    pub(super) fn pre_vote_answered(
+    pub(super) fn pre_vote_reply_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -269,7 +270,7 @@ impl Replica {
         let Role::PreCandidate(pre_vote) = &self.role else { return };
         let quorums = self.configuration.quorums();
         if quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied) {
-            self.stand(turn, pre_vote.view);
+            self.campaign(turn, pre_vote.view);
         }
     }
 
@@ -279,9 +280,9 @@ impl Replica {
             Role::Leader(leader) => !self.has_followers(leader, now),
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
-                let is_gone = self.parted.is_some_and(|at| now.since(at) >= self.patience());
+                let is_disconnected = self.disconnected_at.is_some_and(|at| now.since(at) >= self.reconnect_timeout());
                 let is_silent = now.since(self.contact) >= self.options.election_timeout;
-                self.following.is_none() || is_gone || is_silent || self.leads_in_vain(now)
+                self.following.is_none() || is_disconnected || is_silent || self.is_leader_stalled(now)
             }
         }
     }
@@ -289,14 +290,14 @@ impl Replica {
     // ---- Phase 1, the candidate.
 
     /// Promises `view`, which names this node, and asks for promises once that is durable.
-    pub(super) fn stand(&mut self, turn: &mut Turn, view: View) {
+    pub(super) fn campaign(&mut self, turn: &mut Turn, view: View) {
         assert!(view > self.promised, "a view is opened once, above every promise");
         assert!(turn.now >= self.bound_until(self.me), "no candidacy begins while another leader may hold a lease");
         let from = self.log.commit_index().next();
         self.bind(turn, view);
         self.reads.confirm_again();
         self.index_requests.confirm_again();
-        let known = self.learner.known_commit_index(&self.log);
+        let known = self.commits.known_commit_index(&self.log);
         let (answers, omitted) = (BTreeMap::new(), Omitted::default());
         self.become_candidate(Candidate { view, durable: false, from, known, answers, omitted, since: turn.now });
         self.extend_candidacy(turn);
@@ -306,7 +307,7 @@ impl Replica {
     /// Restarts the timeout of the candidacy. It doubles with each one that timed out, so that elections end however
     /// slow links and disks are.
     pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
-        self.put_off_election(turn);
+        self.reset_election_timer(turn);
         let more = self.options.election_timeout.times((1 << self.timeouts) - 1);
         self.timers[Timer::Election] = self.timers[Timer::Election] + more;
     }
@@ -323,7 +324,7 @@ impl Replica {
         self.conclude_promises(turn);
     }
 
-    /// Repeats `Prepare` to peers whose answer is not complete.
+    /// Retransmits `Prepare` to peers whose answer is not complete.
     pub(super) fn retry_promises(&mut self, turn: &mut Turn) {
         let Role::Candidate(candidate) = &self.role else { return };
         if !candidate.durable {
@@ -349,7 +350,7 @@ impl Replica {
         }
         if promise.end > reach {
             // This node is too far behind to lead. It fetches first, while the candidacy times out.
-            self.learner.hear_of(promise.commit_index);
+            self.commits.note_chosen(promise.commit_index);
             return turn.ignore(Ignored::OutOfRange);
         }
         let first = candidate.from;
@@ -399,7 +400,7 @@ impl Replica {
             match decide(index, quorums, known, &answers, self.fetched.get(&index)) {
                 Decision::Wait => return,
                 Decision::Install(node) => {
-                    self.learner.hear_of(answers[&node].compacted_below);
+                    self.commits.note_chosen(answers[&node].compacted_below);
                     return self.fetch_if_missing(turn, node);
                 }
                 Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
@@ -423,7 +424,7 @@ impl Replica {
             covered: end,
             end,
             compacted_below: self.log.base(),
-            commit_index: self.learner.known_commit_index(&self.log),
+            commit_index: self.commits.known_commit_index(&self.log),
             loss: self.incomplete.is_some(),
             entries: entries.collect(),
             complete: true,
@@ -487,7 +488,7 @@ impl Replica {
         {
             // The sender's pre-vote is outdated: it ran before this leader was heard, or long ago. A promise would
             // depose a healthy leader.
-            return self.told_of_higher_promise(turn, view);
+            return self.higher_promise_seen(turn, view);
         }
         self.adopt(turn, view, None);
         if self.withheld.is_full() {
@@ -495,8 +496,8 @@ impl Replica {
         }
         let chunk = self.promise_chunk(view, first);
         if chunk.to < chunk.end {
-            // The candidate is at work, and asks for more.
-            self.put_off_election(turn);
+            // The candidate is alive, and asks for more.
+            self.reset_election_timer(turn);
         }
         let message = PeerMessage::Promise(Box::new(chunk));
         self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
@@ -523,7 +524,7 @@ impl Replica {
             to,
             end,
             compacted_below: self.log.base(),
-            commit_index: self.learner.known_commit_index(&self.log),
+            commit_index: self.commits.known_commit_index(&self.log),
             loss: self.incomplete.is_some(),
             entries,
         }
@@ -535,7 +536,7 @@ impl Replica {
             return turn.ignore(Ignored::OldView);
         }
         match &self.role {
-            Role::Leader(_) => self.told_of_higher_promise(turn, promised),
+            Role::Leader(_) => self.higher_promise_seen(turn, promised),
             Role::Candidate(_) => {
                 // Retry above it soon, but not at once: the holder of that promise may be about to lead.
                 self.become_follower(turn, StepDown::HigherPromise);
@@ -549,20 +550,21 @@ impl Replica {
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
     /// timeout. A quorum must have acknowledged it: a leader that was elected by late promises has lost its followers
     /// already, and two leaders would depose each other for ever.
-    pub(super) fn told_of_higher_promise(&mut self, turn: &mut Turn, promised: View) {
+    pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };
-        let lately = self.renewed.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
-        // It could not make a view of its own durable, and would only lose the one that it leads.
-        if lately || !self.is_acknowledged(leader, turn.now) || self.disk_stalls(turn) || !self.takes_part() {
+        let renewed_recently = self.renewed.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        // With a stalled disk the leader cannot make a new view durable, and would only lose the current one.
+        if renewed_recently || !self.is_acknowledged(leader, turn.now) || self.disk_stalls(turn) || !self.participates()
+        {
             return turn.ignore(Ignored::Duplicate);
         }
         self.renewed = Some(turn.now);
         turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
-        self.interrupt_command(turn);
+        self.abort_requested_transfer(turn);
         let view = View { round: self.highest_round + 1, node: self.me };
         // Requests already proposed keep their indexes and their clients: recovery proposes them again.
-        self.stand(turn, view);
+        self.campaign(turn, view);
     }
 
     /// Adds a committed batch to the log and to the journal.

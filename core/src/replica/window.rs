@@ -8,7 +8,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 
 /// One proposal in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Assignment {
+pub struct Slot {
     /// Identifies the batch. The batch itself is in the log, because its leader has accepted it.
     pub digest: Digest,
     /// Members whose acceptance is durable.
@@ -20,22 +20,22 @@ pub struct Assignment {
     /// Delegates that took too long.
     pub tried: NodeSet,
     /// The members that the leader asked first; `None` if it asked all.
-    pub asked: Option<NodeSet>,
+    pub targets: Option<NodeSet>,
     /// When the proposal was last sent.
     pub sent: Time,
-    /// How often the leader repeated it.
+    /// How often the leader retransmitted it.
     pub resent: u32,
     pub copies: Copies,
 }
 
-/// The members that got a large batch because they had answered `Missing`, each with the number of the last repetition
-/// before that.
+/// The members that got a large batch because they had answered `Missing`, each with the number of the last
+/// retransmission before that.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies(Vec<(NodeId, u32)>);
 
 impl Copies {
-    /// Whether `peer` gets the batch for its `Missing` to repetition number `attempt`. It does not if that repetition
-    /// was ahead of the last copy on the link. `resent` is the number of repetitions so far.
+    /// Whether `peer` gets the batch for its `Missing` to retransmission number `attempt`. The batch is not sent if
+    /// that retransmission was ahead of the last copy on the link. `resent` is the number of retransmissions so far.
     pub fn grant(&mut self, peer: NodeId, attempt: u32, resent: u32) -> bool {
         if self.0.iter().any(|(to, after)| *to == peer && attempt <= *after) {
             return false;
@@ -46,7 +46,7 @@ impl Copies {
     }
 }
 
-impl Assignment {
+impl Slot {
     /// Whether the proposal was sent only once, to the members asked first.
     pub fn is_first_try(&self) -> bool {
         self.resent == 0 && self.tried == NodeSet::EMPTY
@@ -57,7 +57,7 @@ impl Assignment {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
     base: Index,
-    slots: VecDeque<Assignment>,
+    slots: VecDeque<Slot>,
 }
 
 impl Window {
@@ -77,14 +77,14 @@ impl Window {
     }
 
     /// Adds a proposal at [`Window::next`].
-    pub fn push(&mut self, digest: Digest, now: Time, coordinator: NodeId, asked: Option<NodeSet>) {
-        self.slots.push_back(Assignment {
+    pub fn push(&mut self, digest: Digest, now: Time, coordinator: NodeId, targets: Option<NodeSet>) {
+        self.slots.push_back(Slot {
             digest,
             accepted: NodeSet::EMPTY,
             chosen: false,
             coordinator,
             tried: NodeSet::EMPTY,
-            asked,
+            targets,
             sent: now,
             resent: 0,
             copies: Copies::default(),
@@ -102,7 +102,7 @@ impl Window {
         }
     }
 
-    pub fn at(&self, index: Index) -> Option<&Assignment> {
+    pub fn at(&self, index: Index) -> Option<&Slot> {
         let at = usize::try_from(index.0.checked_sub(self.base.0)?).ok()?;
         self.slots.get(at)
     }
@@ -112,14 +112,14 @@ impl Window {
     }
 
     /// Records that the delegate `late` took too long at `index`. Returns all delegates that did.
-    pub fn gives_up(&mut self, index: Index, late: NodeId, now: Time) -> NodeSet {
+    pub fn mark_delegate_late(&mut self, index: Index, late: NodeId, now: Time) -> NodeSet {
         let slot = self.get_mut(index).expect("a late batch is in flight");
         (slot.tried, slot.sent) = (slot.tried.with(late), now);
         slot.tried
     }
 
     /// Proposals that are not chosen yet, with their indexes.
-    pub fn waiting(&self) -> impl Iterator<Item = (Index, &Assignment)> {
+    pub fn waiting(&self) -> impl Iterator<Item = (Index, &Slot)> {
         let base = self.base;
         self.slots
             .iter()
@@ -128,7 +128,7 @@ impl Window {
             .filter(|(_, slot)| !slot.chosen)
     }
 
-    pub fn get_mut(&mut self, index: Index) -> Option<&mut Assignment> {
+    pub fn get_mut(&mut self, index: Index) -> Option<&mut Slot> {
         let at = index.0.checked_sub(self.base.0)?;
         self.slots.get_mut(usize::try_from(at).ok()?)
     }

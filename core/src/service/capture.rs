@@ -25,7 +25,7 @@ pub enum Captured {
     /// A key was returned.
     Taken,
     /// A key was skipped that did not exist when the capture started.
-    Passed,
+    Skipped,
     /// All keys have been returned.
     End,
 }
@@ -68,7 +68,7 @@ impl<K: Ord + Clone, V> Capture<K, V> {
             take(&key, value);
         }
         self.done = Some(key);
-        if value.is_some() { Captured::Taken } else { Captured::Passed }
+        if value.is_some() { Captured::Taken } else { Captured::Skipped }
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
     };
 
     #[test]
-    fn a_capture_under_changes_is_the_map_as_it_was() {
+    fn capture_ignores_concurrent_changes() {
         for seed in 0..200 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let mut below = |limit: u64| rng.next_u64() % limit;
@@ -104,7 +104,7 @@ mod tests {
                     .step(|from| map.range((from, Bound::Unbounded)).next(), |key, value| taken.push((*key, *value)))
                 {
                     Captured::Taken => assert_eq!(taken.len(), before + 1),
-                    Captured::Passed => assert_eq!(taken.len(), before),
+                    Captured::Skipped => assert_eq!(taken.len(), before),
                     Captured::End => break,
                 }
             }

@@ -18,15 +18,16 @@ mod tape;
 
 pub use capture::{Capture, Captured};
 pub use session::{
-    Answer, BATCH_REPLY_BYTES_MAX, Counting, IN_FLIGHT_MAX, KEPT_BYTES_MAX, Machine, Part, SESSIONS_MAX, classify,
+    BATCH_REPLY_BYTES_MAX, CACHED_REPLY_BYTES_MAX, CommandResult, IN_FLIGHT_MAX, Machine, SESSIONS_MAX, SnapshotPart,
+    StampFilter, classify_snapshot_part,
 };
-pub use snapshot::{COUNT_MAX, PART_MAX, Restorer, SnapshotError, Snapshotter};
+pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
 
 use crate::{
     caller::CallerRef,
     configuration::Configuration,
     ids::{Index, Revision},
-    message::{AlarmKind, Filled, Refusal, Usage},
+    message::{AlarmKind, Refusal, Usage, Utilization},
     service::origin::RestoredLeases,
     time::Time,
 };
@@ -52,7 +53,7 @@ pub struct Applied<'a> {
     pub position: u32,
     /// Log time. It never goes back, and runs ahead of real time only by the rate error of the clocks.
     pub log_time: Time,
-    /// Who has sent the request. Rights to write are checked here, so that all replicas decide alike.
+    /// The sender of the request. Write permissions are checked here, so that all replicas decide alike.
     pub caller: CallerRef<'a>,
 }
 
@@ -102,7 +103,7 @@ pub struct KeyRange {
     pub end: Option<Vec<u8>>,
 }
 
-/// Where a watch goes on reading the changes of a service.
+/// The position at which a watch resumes reading the changes of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EventCursor {
     pub revision: Revision,
@@ -148,8 +149,8 @@ pub trait Service {
     /// read. A service that does not count states returns `Revision(0)`.
     fn revision(&self) -> Revision;
 
-    /// Called before each batch of requests, with its log time. This is where a service ends what has expired, such as
-    /// leases. `at.position` is 0, and `at.caller` is anonymous.
+    /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
+    /// `at.position` is 0, and `at.caller` is anonymous.
     fn advance(&mut self, _at: &Applied) {}
 
     /// The earliest log time at which something may expire; `None` if nothing can. The leader proposes empty batches
@@ -167,8 +168,8 @@ pub trait Service {
     }
 
     /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
-    /// form of at most [`BRIEF_MAX`] bytes, which is then the reply to every repetition of the request. It must be
-    /// true, and should tell what the client cannot read later.
+    /// form of at most [`BRIEF_MAX`] bytes, which is then the reply to every retry of the request. It must be accurate,
+    /// and should include what the client cannot read later.
     fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>);
 
     /// Evaluates a request that changes nothing. It has passed [`Service::check`] for [`Access::Read`].
@@ -178,18 +179,20 @@ pub trait Service {
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
-    /// Whether `caller` may have the result of a read. Called on the state that answers it, right before
+    /// Whether `caller` may read the result of this request. Called on the state that answers it, right before
     /// [`Service::query`].
     fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
-    /// Whether `caller` may have the events of a watch. Called before each response, so a watch ends with the right.
+    /// Whether `caller` may receive the events of a watch. Called before each response, so a watch ends when its
+    /// permission is revoked.
     fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
-    /// Whether a write keeps something alive that would expire, such as a lease. Under overload it goes before others.
+    /// Whether a write keeps something alive that would expire, such as a lease. Such a write has priority under
+    /// overload.
     fn is_urgent(&self, _request: &[u8]) -> bool {
         false
     }
@@ -199,7 +202,7 @@ pub trait Service {
         Err(RequestError::Invalid("this service has nothing to watch".to_string()))
     }
 
-    /// Whether a watch stays at a member that is cut off, because its client cannot go to another one.
+    /// Whether a watch stays at a partitioned member, because its client cannot go to another one.
     fn is_stale_watch(&self, _watch: &[u8]) -> bool {
         false
     }
@@ -209,14 +212,14 @@ pub trait Service {
         0
     }
 
-    /// Bytes that it keeps of earlier states besides, approximately. If they fall by much, the node takes a snapshot.
+    /// Additional bytes of history, approximately. After a large decrease, the node takes a snapshot.
     fn history_size(&self) -> u64 {
         0
     }
 
-    /// What it holds, with the limits, for metrics and `ios doctor`.
+    /// Resource usage and quotas, for metrics and `ios doctor`.
     fn usage(&self) -> Usage {
-        Usage { state: Filled { used: self.size(), limit: 0 }, ..Usage::default() }
+        Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }
     }
 
     /// The oldest revision whose events can still be read.
@@ -224,12 +227,12 @@ pub trait Service {
         self.revision()
     }
 
-    /// Passes each key that has changed after `revision` to `see`, with the revision of the change, in order.
+    /// Passes each key that has changed after `revision` to `visit`, with the revision of the change, in order.
     /// `revision` is at least [`Service::oldest`] - 1.
-    fn changes_after(&self, _revision: Revision, _see: &mut dyn FnMut(Revision, &[u8])) {}
+    fn changes_after(&self, _revision: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
 
     /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest`]. It adds whole
-    /// revisions, and stops once it has added `room` bytes or taken long. Returns where to go on: above
+    /// revisions, and stops once it has added `room` bytes or taken long. Returns the position to resume at: above
     /// [`Service::revision`] if no event is left.
     ///
     /// A revision of several megabytes may take several calls. A call that ends inside of it adds no other events.
@@ -247,11 +250,11 @@ pub trait Service {
 
     /// Appends the next part of the snapshot to `part`: a unit for [`Service::restore`], such as one key with its
     /// value. Parts depend only on the state when the snapshot started. Each takes time in proportion to its length.
-    /// [`Captured::Passed`] appends nothing, and more parts may follow. [`Captured::End`] appends nothing and ends the
+    /// [`Captured::Skipped`] appends nothing, and more parts may follow. [`Captured::End`] appends nothing and ends the
     /// snapshot.
     fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
 
-    /// Gives up the current snapshot, if there is one.
+    /// Aborts the current snapshot, if there is one.
     fn snapshot_end(&mut self);
 
     /// An empty service with the same settings.

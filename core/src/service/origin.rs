@@ -1,38 +1,39 @@
-//! The origin of a state: empty, or a [backup](crate::backup). A restored cluster continues its numbers by the clock.
+//! The origin of a state: empty, or a [backup](crate::backup). A restored cluster derives its revisions and ids from
+//! the clock.
 
-use super::{hash_words, snapshot::COUNT_MAX};
+use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};
 use crate::ids::Index;
 use core::ops::Range;
 
-/// How much later the log continues, and at least the revision if the clock is wrong. With 10,000 writes a second, the
-/// old cluster would have to go on for five days after the backup to count as far.
-pub const DISTANCE: u64 = 1 << 32;
+/// How far a restore advances the log index. If the clock is wrong, the revision advances at least as far. With 10,000
+/// writes a second, the old cluster would have to run for five days after the backup to close this gap.
+pub const RESTORE_GAP: u64 = 1 << 32;
 
-/// The readings of a clock that can be right, in microseconds since 1970: from 2025 to 2219. The end leaves 2^50
+/// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The end leaves 2^50
 /// numbers below 2^53, up to which JSON parsers keep integers exact.
 const PLAUSIBLE: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
-/// The first revision and ids by the clock. `None` if the clock cannot be right, or is behind `highest`, the highest
+/// The first revision and ids, from the clock. `None` if the clock is implausible, or is behind `highest`, the highest
 /// number of the backup.
 pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
     Some(unix_ns / 1000).filter(|micros| PLAUSIBLE.contains(micros) && *micros > highest)
 }
 
 /// The first revision and ids of a restored cluster. It is above `highest` for any clock, so a wrong one never prevents
-/// a restore. Even then the time takes part, so that two restores are unlikely to overlap.
+/// a restore. Even then the time is added, so that two restores are unlikely to overlap.
 pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
-    clock_number(highest, unix_ns).unwrap_or(highest + DISTANCE + unix_ns / 1000 % (1 << 40))
+    clock_number(highest, unix_ns).unwrap_or(highest + RESTORE_GAP + unix_ns / 1000 % (1 << 40))
 }
 
 /// What a restore does with leases and their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestoredLeases {
-    /// They stay under new ids, and their time starts again.
+    /// They stay under new ids, and their TTLs restart.
     Keep,
     Drop,
 }
 
-/// What a cluster has begun with. It is part of the replicated state.
+/// The initial state of a cluster. It is part of the replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Origin {
     /// An empty state.
@@ -68,12 +69,14 @@ impl Origin {
     /// Reads that form in the snapshot at `applied`. `None` if no replica can have written it.
     pub(crate) fn from_words([index, number]: [u64; 2], applied: Index) -> Option<Self> {
         match Index(index) {
-            Index::ZERO => (number < COUNT_MAX / 2).then_some(Origin::Waiting { highest: number }),
-            index => (index <= applied && number <= COUNT_MAX).then_some(Origin::Started { index, first: number }),
+            Index::ZERO => (number < SNAPSHOT_COUNTER_MAX / 2).then_some(Origin::Waiting { highest: number }),
+            index => {
+                (index <= applied && number <= SNAPSHOT_COUNTER_MAX).then_some(Origin::Started { index, first: number })
+            }
         }
     }
 
-    /// Includes it in the hash of the whole state.
+    /// Includes the origin in the hash of the whole state.
     pub(crate) fn hash_with(self, state: u64) -> u64 {
         let [index, number] = self.words();
         if self == Origin::Empty { state } else { hash_words([state, index, number]) }

@@ -15,7 +15,7 @@
 //! arrived, and the state is used only if its hash is the expected one. Every part contributes to that hash, except for
 //! the configurations of later epochs, which the checksum of the snapshot covers.
 
-use super::{Captured, Machine, Service, session::Counting};
+use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft},
     history::ConfigurationHistory,
@@ -30,18 +30,18 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of keys visited in one step. Keys created after the snapshot started are skipped, which also takes
 /// time.
 const STEPS_MAX: usize = 1024;
-/// The highest count accepted from a snapshot. No cluster reaches it, and counting on from it cannot overflow.
-pub const COUNT_MAX: u64 = u64::MAX / 2;
+/// The highest counter value accepted from a snapshot. No cluster reaches it, and incrementing from it cannot overflow.
+pub const SNAPSHOT_COUNTER_MAX: u64 = u64::MAX / 2;
 /// Maximum bytes of one part. The largest are a key with its value, and the reply of a session.
-pub const PART_MAX: usize = 64 << 20;
+pub const SNAPSHOT_PART_MAX: usize = 64 << 20;
 
 /// The first part of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 struct Head {
     index: Index,
     log_time: Time,
-    counting: Counting,
-    /// Each with the first index that it governs.
+    counting: StampFilter,
+    /// The configurations, each with the first index that it governs.
     configurations: Vec<(Index, ConfigurationDraft)>,
 }
 
@@ -66,10 +66,10 @@ impl Head {
             [] => (Vec::from([GENESIS]), rest),
             _ => postcard::take_from_bytes(rest).map_err(|_| SnapshotError)?,
         };
-        let counted = [head.index.0, head.log_time.0].iter().all(|count| *count <= COUNT_MAX)
+        let is_in_range = [head.index.0, head.log_time.0].iter().all(|count| *count <= SNAPSHOT_COUNTER_MAX)
             && details.iter().all(|(epoch, ..)| epoch.0 <= u32::MAX / 2)
             && details.is_sorted_by(|one, next| one.0.next() == next.0);
-        if !counted || !rest.is_empty() || details.len() != configurations.len() {
+        if !is_in_range || !rest.is_empty() || details.len() != configurations.len() {
             return Err(SnapshotError);
         }
         let join = |((first, draft), (epoch, level, disks, addresses))| {
@@ -140,7 +140,7 @@ impl Snapshotter {
             return None;
         }
         let taken = take(&self.stream[..length]);
-        // The buffer stays for the next block. A new one would grow, and so copy what it has, several times.
+        // The buffer is reused for the next block. A new one would be reallocated several times.
         self.stream.drain(..length);
         Some(taken)
     }
@@ -180,7 +180,7 @@ pub struct Restorer<S> {
 impl<S: Service> Restorer<S> {
     /// Starts an empty state of the same kind as `machine`, for a cluster with the first configuration `genesis`.
     pub fn begin(machine: &Machine<S>, genesis: &Configuration) -> Self {
-        let machine = machine.blank(Index::ZERO, Time::ZERO, Counting::ZERO);
+        let machine = machine.blank(Index::ZERO, Time::ZERO, StampFilter::ZERO);
         Self { genesis: Some(genesis.clone()), ..Self::begin_foreign(machine) }
     }
 
@@ -200,7 +200,7 @@ impl<S: Service> Restorer<S> {
         let mut read = 0;
         while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
-            if length > PART_MAX {
+            if length > SNAPSHOT_PART_MAX {
                 return Err(SnapshotError);
             }
             let Some(part) = rest.get(..length) else { break };
@@ -234,8 +234,8 @@ impl<S: Service> Restorer<S> {
     /// Returns the restored state, and the configurations at its index, if it is complete and has the expected index
     /// and hash.
     pub fn finish(self, index: Index, state_hash: u64) -> Result<(Machine<S>, ConfigurationHistory), SnapshotError> {
-        let promised = self.machine.applied() == index && self.machine.state_hash() == state_hash;
-        let history = self.history.filter(|_| promised && self.stream.is_empty());
+        let is_expected = self.machine.applied() == index && self.machine.state_hash() == state_hash;
+        let history = self.history.filter(|_| is_expected && self.stream.is_empty());
         history.map(|history| (self.machine, history)).ok_or(SnapshotError)
     }
 }

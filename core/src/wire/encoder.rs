@@ -102,11 +102,11 @@ impl Encoder {
         };
         let bytes = Head { kind: M::KIND, header, payload, body_checksum }.encode();
         self.scratch[..HEAD_LEN].copy_from_slice(&bytes);
-        payloads.for_each(|payload| self.line_up(payload));
+        payloads.for_each(|payload| self.append_payload(payload));
         Ok(())
     }
 
-    fn line_up(&mut self, payload: &Bytes) {
+    fn append_payload(&mut self, payload: &Bytes) {
         if payload.len() <= COPY_MAX {
             return self.scratch.extend_from_slice(payload);
         }

@@ -33,9 +33,10 @@ fn text_of(message: &impl Debug) -> String {
 }
 
 #[test]
-fn the_bytes_of_peer_messages_stay_what_they_are() {
+fn peer_message_encoding_is_stable() {
     let mut messages = peer_messages();
-    messages.retain(|message| !is_about_state(message) && !is_about_reads(message) && !is_about_load(message));
+    messages
+        .retain(|message| !is_state_message(message) && !is_read_message(message) && !is_flow_control_message(message));
     for message in &mut messages {
         if let PeerMessage::Promise(promise) = message {
             promise.entries.pop();
@@ -105,9 +106,9 @@ fn the_bytes_of_peer_messages_stay_what_they_are() {
 }
 
 #[test]
-fn the_bytes_of_messages_about_the_state_stay_what_they_are() {
+fn state_message_encoding_is_stable() {
     let mut messages = peer_messages();
-    messages.retain(is_about_state);
+    messages.retain(is_state_message);
     let expected = expect![[r#"
         SnapshotAsk b50601000200000000000000ce37a92aa3b759cc
           1405
@@ -124,7 +125,7 @@ fn the_bytes_of_messages_about_the_state_stay_what_they_are() {
     check(&messages, &expected);
 }
 
-fn is_about_state(message: &PeerMessage) -> bool {
+fn is_state_message(message: &PeerMessage) -> bool {
     matches!(
         message,
         PeerMessage::SnapshotAsk { .. }
@@ -136,9 +137,9 @@ fn is_about_state(message: &PeerMessage) -> bool {
 }
 
 #[test]
-fn the_bytes_of_messages_about_reads_stay_what_they_are() {
+fn read_message_encoding_is_stable() {
     let mut messages = peer_messages();
-    messages.retain(is_about_reads);
+    messages.retain(is_read_message);
     let expected = expect![[r#"
         HighWaterAsk b50601000300000000000000e84fc2215bad84b0
           11044d
@@ -154,7 +155,7 @@ fn the_bytes_of_messages_about_reads_stay_what_they_are() {
     check(&messages, &expected);
 }
 
-fn is_about_reads(message: &PeerMessage) -> bool {
+fn is_read_message(message: &PeerMessage) -> bool {
     matches!(
         message,
         PeerMessage::HighWaterAsk { .. }
@@ -165,9 +166,9 @@ fn is_about_reads(message: &PeerMessage) -> bool {
 }
 
 #[test]
-fn the_bytes_of_messages_about_load_stay_what_they_are() {
+fn flow_control_message_encoding_is_stable() {
     let mut messages = peer_messages();
-    messages.retain(is_about_load);
+    messages.retain(is_flow_control_message);
     let expected = expect![[r#"
         Forward b50601001100000042000000e2f1031141f5f2d4
           0f044d42ac0202010300d836ffffffff0f02010000000000000001000000000000000000000000ff
@@ -195,7 +196,7 @@ fn the_bytes_of_messages_about_load_stay_what_they_are() {
     check(&messages, &expected);
 }
 
-fn is_about_load(message: &PeerMessage) -> bool {
+fn is_flow_control_message(message: &PeerMessage) -> bool {
     use PeerMessage::{AcceptDigest, BatchesAsk, Forward, Forwarded, Missing, Probe, ProbeAck};
     matches!(
         message,
@@ -210,7 +211,7 @@ fn is_about_load(message: &PeerMessage) -> bool {
 }
 
 #[test]
-fn the_bytes_of_client_requests_stay_what_they_are() {
+fn client_request_encoding_is_stable() {
     let expected = expect![[r#"
         Hello b5060200080000000000000017ff1cd185f18827
           8080808080200000
@@ -266,7 +267,7 @@ fn the_bytes_of_client_requests_stay_what_they_are() {
 }
 
 #[test]
-fn the_bytes_of_client_responses_stay_what_they_are() {
+fn client_response_encoding_is_stable() {
     let expected = expect![[r#"
         Welcome b506030005000000000000005588a8744b3204f9
           0005000102

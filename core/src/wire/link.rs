@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! byte  0     b6, in place of the first byte of a frame
-//!       1     flags: 1 echo this piece, 2 more bulk data waits at the sender, 4 this is an echo
-//!       2..6  length, little-endian; zero in an echo
+//!       1     flags: 1 acknowledge this piece, 2 more bulk data waits at the sender, 4 this is an ack
+//!       2..6  length, little-endian; zero in an ack
 //!       6..   the next bytes of the stream of bulk frames
 //! ```
 //! A piece has no checksum. A damaged one damages the frame in it, which has one.
@@ -23,14 +23,14 @@ use alloc::collections::VecDeque;
 use core::ops::Range;
 
 const PIECE_MAGIC: u8 = 0xb6;
-const WANTS_ECHO: u8 = 1;
+const WANTS_ACK: u8 = 1;
 const HAS_BACKLOG: u8 = 2;
-const IS_ECHO: u8 = 4;
+const IS_ACK: u8 = 4;
 const PIECE_HEAD_LEN: usize = 6;
-/// The answer to a piece that wants an echo. It goes to the socket at once.
-pub const ECHO: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ECHO, 0, 0, 0, 0];
+/// The answer to a piece that wants an ack. It goes to the socket at once.
+pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
-/// The longest piece, and the most bytes between two echoes.
+/// The maximum size of a piece, and the maximum bytes between two acks.
 const PIECE_MAX: usize = 64 << 10;
 /// The largest window in bytes. A link that narrows suddenly has to move this much before the next heartbeat.
 const WINDOW_MAX: u64 = 4 << 20;
@@ -46,7 +46,7 @@ pub struct Outbox<T> {
     offset: usize,
     queued: usize,
     window: SendWindow,
-    /// Bytes that have left since the last piece that wanted an echo, and the time of that piece.
+    /// Bytes that have left since the last piece that wanted an ack, and the time of that piece.
     unmarked: u64,
     marked_at: Time,
     marks: u64,
@@ -55,13 +55,13 @@ pub struct Outbox<T> {
 /// The next bulk bytes to send.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Piece<T> {
-    /// `None` if the piece is empty, and only asks for an echo.
+    /// `None` if the piece is empty, and only asks for an ack.
     pub frame: Option<T>,
     /// The bytes of the frame in this piece.
     pub range: Range<usize>,
     /// Whether it completes the frame.
     pub is_last: bool,
-    pub wants_echo: bool,
+    pub wants_ack: bool,
     /// Whether more bulk data waits, so that control messages may overtake it. The receiver reports such a piece as
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
     pub has_backlog: bool,
@@ -70,7 +70,7 @@ pub struct Piece<T> {
 impl<T> Piece<T> {
     /// The bytes that precede those of the frame.
     pub fn head(&self) -> [u8; PIECE_HEAD_LEN] {
-        let flags = if self.wants_echo { WANTS_ECHO } else { 0 } | if self.has_backlog { HAS_BACKLOG } else { 0 };
+        let flags = if self.wants_ack { WANTS_ACK } else { 0 } | if self.has_backlog { HAS_BACKLOG } else { 0 };
         let [a, b, c, d] = (self.range.len() as u32).to_le_bytes();
         [PIECE_MAGIC, flags, a, b, c, d]
     }
@@ -99,7 +99,7 @@ impl<T: Clone> Outbox<T> {
         fits
     }
 
-    /// The next piece that the window permits. The driver asks until there is none, after each push and each echo.
+    /// The next piece that the window permits. The driver asks until there is none, after each push and each ack.
     pub fn next(&mut self, now: Time) -> Option<Piece<T>> {
         let (frame, length) = self.frames.front()?;
         let limit = self.window.limit(now);
@@ -107,7 +107,7 @@ impl<T: Clone> Outbox<T> {
         if room == 0 && self.unmarked == 0 {
             return None;
         }
-        // Four echoes for each window keep it moving.
+        // Four acks for each window keep it moving.
         let spacing = (limit as usize / 4).min(PIECE_MAX);
         let range = self.offset..(self.offset + room.min(spacing)).min(*length);
         let (frame, is_last) = ((room > 0).then(|| frame.clone()), range.end == *length);
@@ -115,25 +115,25 @@ impl<T: Clone> Outbox<T> {
         self.frames.pop_front_if(|_| is_last);
         self.queued -= range.len();
         self.unmarked += range.len() as u64;
-        let wants_echo =
+        let wants_ack =
             range.len() == room || self.unmarked >= spacing as u64 || now.since(self.marked_at) >= self.window.target();
-        if wants_echo {
+        if wants_ack {
             self.marks += 1;
             self.window.send(now, self.marks, self.unmarked);
             (self.unmarked, self.marked_at) = (0, now);
         }
         let has_backlog = !is_last || self.queued > room - range.len();
-        Some(Piece { frame, range, is_last, wants_echo, has_backlog })
+        Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
-    /// A piece with a backlog has arrived from the peer, so echoes wait behind its bulk data.
+    /// Records that the peer has a backlog, so acks wait behind its bulk data.
     pub fn peer_has_backlog(&mut self, now: Time) {
         self.window.share(now);
     }
 
-    /// Takes an echo. Returns whether further bulk data is under way, which the driver reports as
+    /// Handles an ack. Returns whether further bulk data is in flight, which the driver reports as
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
-    pub fn echoed(&mut self, now: Time) -> bool {
+    pub fn acked(&mut self, now: Time) -> bool {
         if let Some(mark) = self.window.oldest() {
             self.window.acknowledge(now, mark);
         }
@@ -145,13 +145,13 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece is complete, with at least one of these flags. The driver sends [`ECHO`] if that is wanted.
+    /// A piece is complete, with at least one of these flags. The driver sends [`PIECE_ACK`] if that is wanted.
     Piece {
-        wants_echo: bool,
+        wants_ack: bool,
         has_backlog: bool,
     },
-    /// The driver calls [`Outbox::echoed`].
-    Echo,
+    /// The driver calls [`Outbox::acked`].
+    Ack,
 }
 
 /// Separates the two lanes in the bytes of one link. It holds at most one unfinished frame of each.
@@ -161,7 +161,7 @@ pub struct LinkReader {
     bulk: FrameReader<PeerMessage>,
     head: [u8; PIECE_HEAD_LEN],
     head_len: usize,
-    /// Bytes that are missing of the current piece.
+    /// Remaining bytes of the current piece.
     left: usize,
 }
 
@@ -200,7 +200,7 @@ impl LinkReader {
         if self.head_len == PIECE_HEAD_LEN {
             let [_, flags, length @ ..] = self.head;
             self.left = u32::from_le_bytes(length) as usize;
-            if self.head != ECHO && (flags > (WANTS_ECHO | HAS_BACKLOG) || self.left > PIECE_MAX) {
+            if self.head != PIECE_ACK && (flags > (WANTS_ACK | HAS_BACKLOG) || self.left > PIECE_MAX) {
                 return Err(FrameError::Piece);
             }
         }
@@ -211,10 +211,8 @@ impl LinkReader {
         self.head_len = 0;
         match self.head[1] {
             0 => None,
-            IS_ECHO => Some(Received::Echo),
-            flags => {
-                Some(Received::Piece { wants_echo: flags & WANTS_ECHO != 0, has_backlog: flags & HAS_BACKLOG != 0 })
-            }
+            IS_ACK => Some(Received::Ack),
+            flags => Some(Received::Piece { wants_ack: flags & WANTS_ACK != 0, has_backlog: flags & HAS_BACKLOG != 0 }),
         }
     }
 }
@@ -233,7 +231,7 @@ mod tests {
         let mut batch = BatchBuilder::default();
         let (session, payload) = (SessionId { index: Index(1), position: 0 }, vec![PIECE_MAGIC; bytes].into());
         batch.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
-        let entries = vec![(Index(1), batch.finish(Stamp::of_nobody(Time::ZERO)))];
+        let entries = vec![(Index(1), batch.finish(Stamp::without_leader(Time::ZERO)))];
         PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries }
     }
 
@@ -250,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_overtakes_bulk_frames_which_keep_their_order() {
+    fn heartbeat_overtakes_ordered_bulk_frames() {
         let heartbeat = PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1) };
         let bulk = [entries(1 << 20), entries(10), entries(100_000)];
         for step in [1, 7, 1 << 20] {
@@ -268,7 +266,7 @@ mod tests {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                         match received {
                             Received::Message(message) => messages.push(message),
-                            Received::Piece { wants_echo: true, .. } => _ = outbox.echoed(now),
+                            Received::Piece { wants_ack: true, .. } => _ = outbox.acked(now),
                             _ => {}
                         }
                     }
@@ -280,15 +278,15 @@ mod tests {
     }
 
     #[test]
-    fn an_outbox_is_bounded_and_ignores_an_echo_that_it_did_not_ask_for() {
+    fn outbox_is_bounded_and_ignores_unsolicited_ack() {
         let mut outbox = Outbox::new(&Options::default());
-        assert!(!outbox.echoed(Time::ZERO));
+        assert!(!outbox.acked(Time::ZERO));
         assert!(outbox.push((), OUTBOX_MAX) && !outbox.push((), 1));
     }
 
     #[test]
-    fn an_invalid_piece_is_an_error() {
-        for head in [[PIECE_MAGIC, 8, 0, 0, 0, 0], [PIECE_MAGIC, IS_ECHO, 1, 0, 0, 0], [PIECE_MAGIC, 0, 1, 0, 1, 0]] {
+    fn invalid_piece_is_rejected() {
+        for head in [[PIECE_MAGIC, 8, 0, 0, 0, 0], [PIECE_MAGIC, IS_ACK, 1, 0, 0, 0], [PIECE_MAGIC, 0, 1, 0, 1, 0]] {
             let read = LinkReader::default().read(&mut &head[..], &mut SmallPayloads::default());
             assert_eq!(read, Err(FrameError::Piece));
         }

@@ -58,8 +58,8 @@ impl Framed for ClientRequest {
     const FRAME_MAX: usize = 33 << 16;
     /// A change with the longest addresses for 16 members.
     const HEADER_MAX: usize = 16 << 10;
-    /// The tag, the name of the caller's program, and the body. There is no field in which a client could claim a user or
-    /// an address.
+    /// The tag, the name of the caller's program, and the body. There is no field in which a client could claim a user
+    /// or an address.
     type Header = (u64, String, Body<u32>);
 
     fn to_header<'m>(&'m self, payload: &mut dyn FnMut(&'m Bytes)) -> Self::Header {
@@ -103,10 +103,10 @@ fn length<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u3
 }
 
 impl<P> PeerMessage<P> {
-    /// Converts every payload with `hold`, in the order of the fields.
+    /// Converts every payload with `convert`, in the order of the fields.
     pub fn try_map_payloads<'m, Q, E>(
         &'m self,
-        hold: &mut impl FnMut(&'m P) -> Result<Q, E>,
+        convert: &mut impl FnMut(&'m P) -> Result<Q, E>,
     ) -> Result<PeerMessage<Q>, E> {
         Ok(match *self {
             PeerMessage::Hello(ref hello) => PeerMessage::Hello(hello.clone()),
@@ -116,10 +116,10 @@ impl<P> PeerMessage<P> {
                 PeerMessage::PreVoteReply { view, missing_leader, promised }
             }
             PeerMessage::Prepare { view, from } => PeerMessage::Prepare { view, from },
-            PeerMessage::Promise(ref promise) => PeerMessage::Promise(Box::new(promise.try_map_payloads(hold)?)),
+            PeerMessage::Promise(ref promise) => PeerMessage::Promise(Box::new(promise.try_map_payloads(convert)?)),
             PeerMessage::Reject { view, promised } => PeerMessage::Reject { view, promised },
             PeerMessage::Accept { view, index, ref batch, commit_index, coordinator } => {
-                PeerMessage::Accept { view, index, batch: hold(batch)?, commit_index, coordinator }
+                PeerMessage::Accept { view, index, batch: convert(batch)?, commit_index, coordinator }
             }
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 PeerMessage::Accepted { view, index, digest, incarnation }
@@ -134,13 +134,13 @@ impl<P> PeerMessage<P> {
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
             PeerMessage::Fetch { nonce, from, to } => PeerMessage::Fetch { nonce, from, to },
             PeerMessage::Entries { nonce, ref leading, ref entries } => {
-                PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, hold)? }
+                PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, convert)? }
             }
             PeerMessage::Delegate { view, index, ref batch, commit_index } => {
-                PeerMessage::Delegate { view, index, batch: hold(batch)?, commit_index }
+                PeerMessage::Delegate { view, index, batch: convert(batch)?, commit_index }
             }
             PeerMessage::Forward { nonce, ref batch, ref terms } => {
-                PeerMessage::Forward { nonce, batch: hold(batch)?, terms: terms.clone() }
+                PeerMessage::Forward { nonce, batch: convert(batch)?, terms: terms.clone() }
             }
             PeerMessage::Forwarded { nonce, outcome } => PeerMessage::Forwarded { nonce, outcome },
             PeerMessage::HighWaterAsk { nonce } => PeerMessage::HighWaterAsk { nonce },
@@ -158,11 +158,13 @@ impl<P> PeerMessage<P> {
             PeerMessage::ReadIndexAsk { nonce } => PeerMessage::ReadIndexAsk { nonce },
             PeerMessage::ReadIndex { nonce, index } => PeerMessage::ReadIndex { nonce, index },
             PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
-            PeerMessage::Standing(ref standing) => PeerMessage::Standing(standing.clone()),
+            PeerMessage::Standing(ref status) => PeerMessage::Standing(status.clone()),
             PeerMessage::AcceptDigest(ref accept) => PeerMessage::AcceptDigest(accept.clone()),
             PeerMessage::Missing { view, index, attempt } => PeerMessage::Missing { view, index, attempt },
             PeerMessage::BatchesAsk { view, ref wanted } => PeerMessage::BatchesAsk { view, wanted: wanted.clone() },
-            PeerMessage::Batches { ref batches } => PeerMessage::Batches { batches: try_map_batches(batches, hold)? },
+            PeerMessage::Batches { ref batches } => {
+                PeerMessage::Batches { batches: try_map_batches(batches, convert)? }
+            }
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
@@ -175,29 +177,29 @@ impl<P> PeerMessage<P> {
 
 fn try_map_batches<'m, P, Q, E>(
     batches: &'m [(Index, P)],
-    hold: &mut impl FnMut(&'m P) -> Result<Q, E>,
+    convert: &mut impl FnMut(&'m P) -> Result<Q, E>,
 ) -> Result<Vec<(Index, Q)>, E> {
-    batches.iter().map(|(index, batch)| Ok((*index, hold(batch)?))).collect()
+    batches.iter().map(|(index, batch)| Ok((*index, convert(batch)?))).collect()
 }
 
 impl<P> Promise<P> {
-    fn try_map_payloads<'m, Q, E>(&'m self, hold: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Promise<Q>, E> {
+    fn try_map_payloads<'m, Q, E>(&'m self, convert: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Promise<Q>, E> {
         let Promise { view, from, to, end, compacted_below, commit_index, loss, ref entries } = *self;
-        let mut held = Vec::with_capacity(entries.len());
+        let mut converted = Vec::with_capacity(entries.len());
         for &PromiseEntry { index, ref accepted, omitted, committed, unknown, certain } in entries {
             let accepted = match accepted {
-                Some((view, batch)) => Some((*view, hold(batch)?)),
+                Some((view, batch)) => Some((*view, convert(batch)?)),
                 None => None,
             };
-            held.push(PromiseEntry { index, accepted, omitted, committed, unknown, certain });
+            converted.push(PromiseEntry { index, accepted, omitted, committed, unknown, certain });
         }
-        Ok(Promise { view, from, to, end, compacted_below, commit_index, loss, entries: held })
+        Ok(Promise { view, from, to, end, compacted_below, commit_index, loss, entries: converted })
     }
 }
 
 impl<P> Body<P> {
-    /// Converts the payload with `hold`.
-    fn try_map_payloads<'m, Q, E>(&'m self, hold: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Body<Q>, E> {
+    /// Converts the payload with `convert`.
+    fn try_map_payloads<'m, Q, E>(&'m self, convert: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Body<Q>, E> {
         Ok(match *self {
             Body::Hello => Body::Hello,
             Body::Members => Body::Members,
@@ -205,12 +207,12 @@ impl<P> Body<P> {
             Body::KeepAlive { session } => Body::KeepAlive { session },
             Body::Close { session } => Body::Close { session },
             Body::Write { session, sequence, acked, timeout, ref payload } => {
-                Body::Write { session, sequence, acked, timeout, payload: hold(payload)? }
+                Body::Write { session, sequence, acked, timeout, payload: convert(payload)? }
             }
-            Body::Read { mode, ref payload } => Body::Read { mode, payload: hold(payload)? },
+            Body::Read { mode, ref payload } => Body::Read { mode, payload: convert(payload)? },
             Body::Inquire { request } => Body::Inquire { request },
             Body::Suggest => Body::Suggest,
-            Body::Watch { from, credit, ref payload } => Body::Watch { from, credit, payload: hold(payload)? },
+            Body::Watch { from, credit, ref payload } => Body::Watch { from, credit, payload: convert(payload)? },
             Body::WatchCredit { credit } => Body::WatchCredit { credit },
             Body::Unwatch => Body::Unwatch,
             Body::Admin(ref admin) => Body::Admin(admin.clone()),
@@ -219,21 +221,21 @@ impl<P> Body<P> {
 }
 
 impl<P> ClientResponse<P> {
-    /// Converts the payload with `hold`.
+    /// Converts the payload with `convert`.
     pub fn try_map_payloads<'m, Q, E>(
         &'m self,
-        hold: &mut impl FnMut(&'m P) -> Result<Q, E>,
+        convert: &mut impl FnMut(&'m P) -> Result<Q, E>,
     ) -> Result<ClientResponse<Q>, E> {
         Ok(match *self {
             ClientResponse::Welcome { tag, node, leader } => ClientResponse::Welcome { tag, node, leader },
             ClientResponse::Registered { tag, session, ttl } => ClientResponse::Registered { tag, session, ttl },
             ClientResponse::Written { session, sequence, revision, ref payload } => {
-                ClientResponse::Written { session, sequence, revision, payload: hold(payload)? }
+                ClientResponse::Written { session, sequence, revision, payload: convert(payload)? }
             }
             ClientResponse::Progress { request, is_pending } => ClientResponse::Progress { request, is_pending },
             ClientResponse::Done { tag } => ClientResponse::Done { tag },
             ClientResponse::Read { tag, revision, ref payload } => {
-                ClientResponse::Read { tag, revision, payload: hold(payload)? }
+                ClientResponse::Read { tag, revision, payload: convert(payload)? }
             }
             ClientResponse::Refused { request, ref refusal } => {
                 ClientResponse::Refused { request, refusal: refusal.clone() }
@@ -244,13 +246,13 @@ impl<P> ClientResponse<P> {
             }
             ClientResponse::Report { tag, ref report } => ClientResponse::Report { tag, report: report.clone() },
             ClientResponse::Events { tag, from, next, ref payload } => {
-                ClientResponse::Events { tag, from, next, payload: hold(payload)? }
+                ClientResponse::Events { tag, from, next, payload: convert(payload)? }
             }
             ClientResponse::Snapshot { tag, ref snapshot, written } => {
                 ClientResponse::Snapshot { tag, snapshot: snapshot.clone(), written }
             }
             ClientResponse::SnapshotBlock { tag, ref payload } => {
-                ClientResponse::SnapshotBlock { tag, payload: hold(payload)? }
+                ClientResponse::SnapshotBlock { tag, payload: convert(payload)? }
             }
             ClientResponse::Roster { tag, ref roster } => ClientResponse::Roster { tag, roster: roster.clone() },
         })

@@ -6,7 +6,7 @@ use crate::{
     configuration::{Change, ConfigurationDraft},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotSeal,
-    membership::{Addresses, Disk, Roster},
+    membership::{Addresses, Roster, RosterDisk},
     message::*,
     time::{Span, Time},
 };
@@ -20,7 +20,7 @@ pub(super) fn batch(payload: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     let payload = Bytes::from(vec![b'x'; payload]);
     builder.push(&Command::Request { session: SESSION, sequence: Sequence(2), acked: Sequence(1), payload });
-    builder.finish(Stamp::of_nobody(Time(1)))
+    builder.finish(Stamp::without_leader(Time(1)))
 }
 
 fn launch() -> Launch {
@@ -72,7 +72,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         answer: true,
     };
     let bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
-    let (ask, commit_index) = ((incarnation, 77), Index(4));
+    let (request_id, commit_index) = ((incarnation, 77), Index(4));
     let accept =
         |batch| PeerMessage::Accept { view: VIEW, index: Index(5), batch, commit_index, coordinator: NodeId(2) };
     let first = vec![
@@ -96,38 +96,38 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
             incomplete_until: Some(Index(u64::MAX)),
             checkpoint: Some(Box::new((Index(64), 0x5eed))),
         },
-        PeerMessage::Fetch { nonce: ask, from: Index(5), to: Index(6) },
+        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6) },
         PeerMessage::Entries {
-            nonce: ask,
+            nonce: request_id,
             leading: Some(Box::new((VIEW, Index(4)))),
             entries: vec![(Index(5), batch(3)), (Index(6), Batch::noop()), (Index(7), batch(2000))],
         },
-        PeerMessage::Entries { nonce: ask, leading: None, entries: vec![] },
+        PeerMessage::Entries { nonce: request_id, leading: None, entries: vec![] },
     ];
-    [first, later_peer_messages(ask)].concat()
+    [first, later_peer_messages(request_id)].concat()
 }
 
-fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
+fn later_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
     let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
-    let terms = ForwardTerms { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
+    let terms = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
     let caller = Caller::at(([10, 0, 0, 7], 4100).into());
-    let forwarded = ForwardedChange { nonce: ask, view: VIEW, caller, change: Box::new(change()), force: true };
-    let probe = Probe { incarnation: ask.0, sent: Time(1 << 40), chosen: index };
+    let forwarded = ForwardedChange { nonce: request_id, view: VIEW, caller, change: Box::new(change()), force: true };
+    let probe = Probe { incarnation: request_id.0, sent: Time(1 << 40), chosen: index };
     vec![
         PeerMessage::Delegate { view: VIEW, index, batch: batch(3), commit_index },
-        PeerMessage::Forward { nonce: ask, batch: batch(3), terms: Box::new(terms) },
+        PeerMessage::Forward { nonce: request_id, batch: batch(3), terms: Box::new(terms) },
         PeerMessage::Forwarded {
-            nonce: ask,
+            nonce: request_id,
             outcome: ForwardOutcome::Placed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },
         },
-        PeerMessage::Forwarded { nonce: ask, outcome: ForwardOutcome::Refused { first: 0, count: 3 } },
+        PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Refused { first: 0, count: 3 } },
         PeerMessage::Forwarded {
-            nonce: ask,
+            nonce: request_id,
             outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Span::millis(300) },
         },
-        PeerMessage::Forwarded { nonce: ask, outcome: ForwardOutcome::Received },
-        PeerMessage::HighWaterAsk { nonce: ask },
-        PeerMessage::HighWater { nonce: ask, high: Index(6), commit_index: Index(4), view: VIEW },
+        PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Received },
+        PeerMessage::HighWaterAsk { nonce: request_id },
+        PeerMessage::HighWater { nonce: request_id, high: Index(6), commit_index: Index(4), view: VIEW },
         PeerMessage::Transfer { view: VIEW },
         PeerMessage::SnapshotAsk { above: Index(5) },
         PeerMessage::SnapshotOffer { seal: seal() },
@@ -135,11 +135,11 @@ fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::SnapshotChunk { seal: Box::new(seal()), number: 3, data: Bytes::from_static(b"part of a stream") },
         PeerMessage::Diverged { index: Index(64), state_hash: 0x5eed },
         PeerMessage::Released { view: VIEW },
-        PeerMessage::ReadIndexAsk { nonce: ask },
-        PeerMessage::ReadIndex { nonce: ask, index: Some(Index(6)) },
-        PeerMessage::ReadIndex { nonce: ask, index: None },
+        PeerMessage::ReadIndexAsk { nonce: request_id },
+        PeerMessage::ReadIndex { nonce: request_id, index: Some(Index(6)) },
+        PeerMessage::ReadIndex { nonce: request_id, index: None },
         PeerMessage::Launched(Box::new(launch())),
-        PeerMessage::Standing(Box::new(standing())),
+        PeerMessage::Standing(Box::new(peer_status())),
         PeerMessage::AcceptDigest(Box::new(AcceptDigest { view: VIEW, index, digest, commit_index, attempt: 2 })),
         PeerMessage::Missing { view: VIEW, index, attempt: 2 },
         PeerMessage::BatchesAsk { view: VIEW, wanted: vec![(index, digest)] },
@@ -147,7 +147,7 @@ fn later_peer_messages(ask: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Probe(probe),
         PeerMessage::ProbeAck(probe),
         PeerMessage::ForwardChange(Box::new(forwarded)),
-        PeerMessage::ChangeAnswer { nonce: ask, refusal: Some("n2 does not answer".into()) },
+        PeerMessage::ChangeAnswer { nonce: request_id, refusal: Some("n2 does not answer".into()) },
     ]
 }
 
@@ -209,12 +209,12 @@ fn addresses() -> Addresses {
     Addresses { peer: Some("n0:8090".into()), client: Some("n0:8080".into()), etcd: None }
 }
 
-fn standing() -> Standing {
-    Standing { disk: DiskNonce(4), epoch: Epoch(2), commit_index: Index(9), wants_vote: true, addresses: addresses() }
+fn peer_status() -> PeerStatus {
+    PeerStatus { disk: DiskNonce(4), epoch: Epoch(2), commit_index: Index(9), wants_vote: true, addresses: addresses() }
 }
 
 fn roster() -> Roster {
-    let disk = |nonce, commit_index| Disk {
+    let disk = |nonce, commit_index| RosterDisk {
         nonce: DiskNonce(nonce),
         addresses: addresses(),
         silent: Some(Span::millis(3)),
@@ -228,7 +228,7 @@ fn roster() -> Roster {
         level: 2,
         voters: [(NodeId(0), disk(8, None))].into(),
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
-        bootstrapped: Some(Bootstrapped { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
+        bootstrapped: Some(BootstrapInfo { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
         genesis: ConfigurationDraft::default(),
     }
 }
@@ -301,9 +301,9 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     let report = Report {
         status,
         client_addresses: members.into(),
-        queued: Filled { used: 5, limit: 65536 },
-        kept: Filled { used: 300, limit: 1_000_000 },
-        kept_bytes: Filled { used: 9000, limit: 1 << 30 },
+        queued: Utilization { used: 5, limit: 65536 },
+        kept: Utilization { used: 300, limit: 1_000_000 },
+        kept_bytes: Utilization { used: 9000, limit: 1 << 30 },
         lag: Some(2),
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),

@@ -1,4 +1,4 @@
-//! Tests of the wire format: every variant encoded and decoded, every small damage, and hostile lengths.
+//! Tests of the wire format: every variant encoded and decoded, every small corruption, and hostile lengths.
 
 use super::{samples::*, *};
 use crate::{
@@ -99,13 +99,13 @@ fn every_variant_has_a_sample() {
 }
 
 #[test]
-fn every_message_survives_frames_cut_anywhere() {
+fn messages_round_trip_with_any_fragmentation() {
     check_round_trip(&peer_messages());
     check_round_trip(&requests());
     check_round_trip(&responses());
 }
 
-/// Applies every small damage to each frame. Frames over 20 KB would take too long.
+/// Applies every small corruption to each frame. Frames over 20 KB would take too long.
 fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
         let bytes = encode(message);
@@ -129,7 +129,7 @@ fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
 }
 
 #[test]
-fn every_cut_every_extra_byte_and_every_flipped_bit_is_refused() {
+fn truncation_trailing_bytes_and_bit_flips_are_rejected() {
     check_damage(&peer_messages());
     check_damage(&requests());
     check_damage(&responses());
@@ -171,14 +171,14 @@ fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
 }
 
 #[test]
-fn a_forged_header_is_refused_by_name_and_never_panics() {
+fn forged_header_is_rejected_without_panic() {
     check_forgery(&peer_messages());
     check_forgery(&requests());
     check_forgery(&responses());
 }
 
 #[test]
-fn payloads_are_slices_of_the_received_bytes_and_chunks_of_the_sent_ones() {
+fn payloads_are_zero_copy() {
     let sent = batch(5000);
     let message = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries: vec![(Index(1), sent)] };
     let PeerMessage::Entries { entries, .. } = &message else { unreachable!() };
@@ -194,7 +194,7 @@ fn payloads_are_slices_of_the_received_bytes_and_chunks_of_the_sent_ones() {
 }
 
 #[test]
-fn a_head_is_judged_rule_by_rule() {
+fn each_invalid_head_has_its_own_error() {
     let limit = 32 << 20;
     let check = |bytes: &[u8], error: FrameError| assert_eq!(read_error::<PeerMessage>(bytes), error);
     check(b"GET / HTTP/1.1\r\n", FrameError::Magic(b'G'));
@@ -219,13 +219,13 @@ fn a_head_is_judged_rule_by_rule() {
     check(&head_of(1, header, 0), FrameError::HeaderTooLarge { limit: 1 << 20, actual: u64::from(header) });
     check(&head_of(1, 0, 0), FrameError::Header(Kind::Peer));
     check(&forge::<PeerMessage>(&[200], &[]), FrameError::Header(Kind::Peer));
-    let mut rotten = forge::<PeerMessage>(&[200], &[]).to_vec();
-    rotten[HEAD_LEN] ^= 1;
-    check(&rotten, FrameError::BodyChecksum);
+    let mut corrupt = forge::<PeerMessage>(&[200], &[]).to_vec();
+    corrupt[HEAD_LEN] ^= 1;
+    check(&corrupt, FrameError::BodyChecksum);
 }
 
 #[test]
-fn a_large_frame_is_refused_by_its_reader_and_by_its_sender() {
+fn oversized_frame_is_rejected_by_reader_and_encoder() {
     let error = read_error::<ClientRequest>(&head_of(2, 20, 100_000_000));
     expect!["a frame of 100000040 bytes is over the limit of 2162688"].assert_eq(&error.to_string());
     let mut tight = FrameReader::<ClientRequest>::new(99);
@@ -247,7 +247,7 @@ fn a_large_frame_is_refused_by_its_reader_and_by_its_sender() {
 }
 
 #[test]
-fn the_contents_of_a_message_are_checked_too() {
+fn invalid_node_id_and_batch_are_rejected() {
     // A node id has only 64 values, and sets of nodes rely on that.
     let pre_vote = [2, 1, 63];
     assert!(decode_frame::<PeerMessage>(&forge::<PeerMessage>(&pre_vote, &[])).is_ok());
@@ -266,7 +266,7 @@ fn the_contents_of_a_message_are_checked_too() {
 }
 
 #[test]
-fn a_message_has_the_same_bytes_for_one_receiver_as_for_many() {
+fn unicast_and_broadcast_encodings_are_equal() {
     let mut encoder = Encoder::default();
     for length in [0, 10, 256, 257, 5000, 3] {
         let request = ClientRequest::new(

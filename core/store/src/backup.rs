@@ -1,14 +1,14 @@
 //! Reduces a snapshot to the current state, which is all that a restore uses.
 //!
-//! A snapshot also has the store's history and the kept replies of sessions. They may be far larger than the state, and
-//! hold values that were deleted on purpose.
+//! A snapshot also contains the store's history and the cached replies of sessions. They may be far larger than the
+//! state, and hold values that were deleted on purpose.
 
 use crate::store;
 use alloc::vec::Vec;
-use iosdb_core::service::{PART_MAX, Part, SnapshotError, classify};
+use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
 
-/// Takes the stream of a [snapshot](iosdb_core::service::snapshot), and returns the parts that a
-/// backup has. It holds back one unfinished part at most.
+/// Takes the stream of a [snapshot](iosdb_core::service::snapshot), and returns the parts that belong in a backup.
+/// Buffers at most one incomplete part.
 #[derive(Default, Debug)]
 pub struct BackupFilter {
     /// Received bytes that do not form a whole part yet.
@@ -25,17 +25,17 @@ impl BackupFilter {
         let (mut kept, mut read) = (Vec::new(), 0);
         while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
-            if !(1..=PART_MAX).contains(&length) {
+            if !(1..=SNAPSHOT_PART_MAX).contains(&length) {
                 return Err(SnapshotError);
             }
             let Some(part) = rest.get(..length) else { break };
             let is_kept = !core::mem::replace(&mut self.has_head, true)
-                || match classify(part) {
-                    Part::Session => false,
-                    Part::Service(part) => {
+                || match classify_snapshot_part(part) {
+                    SnapshotPart::Session => false,
+                    SnapshotPart::Service(part) => {
                         !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
                     }
-                    Part::Other => true,
+                    SnapshotPart::Other => true,
                 };
             if is_kept {
                 kept.extend_from_slice(&self.stream[read..read + 4 + length]);

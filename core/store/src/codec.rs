@@ -137,7 +137,7 @@ impl<'a> Codec<'a> for Alarm {
     }
 }
 
-/// A list of encoded items, decoded one by one. So a list inside of an item needs no allocation.
+/// A list of encoded items, decoded lazily, so that a nested list needs no allocation.
 pub struct List<'a, T> {
     bytes: &'a [u8],
     item: PhantomData<fn() -> T>,

@@ -1,4 +1,4 @@
-//! Paging of long ranges: a reply has a bounded size and says where to go on.
+//! Pagination of long ranges: a reply has a bounded size and names the key at which to continue.
 
 use super::{
     Operation, OperationReply, Range, Reply,

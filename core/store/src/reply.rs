@@ -24,15 +24,15 @@ use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{LeaseId, Revision, Span};
 
-/// Maximum bytes of entries in one reply. A range that does not fit says where to go on.
+/// Maximum bytes of entries in one reply. A range that does not fit names the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
-/// Maximum number of keys that one request looks at, with all its ranges, conditions and deletions.
+/// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
 pub(super) const REQUEST_VISITED_MAX: usize = 100_000;
 /// Maximum bytes of events that the deletions of one revision cause. A watch without previous entries gets them in one
 /// message. Writes are bounded by the length of their request. Previous entries have no bound, so they come in parts.
 pub(super) const DELETIONS_MAX: usize = 16 << 20;
 
-/// What the store knows of a key besides its value.
+/// The revisions, version and lease of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Metadata {
     /// The revision at which the key was created.
@@ -93,7 +93,7 @@ pub enum OperationReply<'a> {
     Found(Found<'a>),
     /// Put: the value was written.
     Written {
-        /// The entry before, if it was asked for and existed.
+        /// The previous entry, if it was requested and existed.
         previous: Option<Pair<'a>>,
     },
     /// Delete: these keys do not exist any more.
@@ -133,12 +133,12 @@ pub enum OperationReply<'a> {
 /// Keys that were found or deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Found<'a> {
-    /// Their number, even if only that was asked for.
+    /// The number of keys. Also set for a count-only range.
     pub count: u64,
     pub pairs: List<'a, Pair<'a>>,
     /// Whether there are more: the limit, or what fits into a reply, was reached.
     pub more: bool,
-    /// The key from which to go on, if there are more and the result is in the order of keys.
+    /// The key at which to continue, if there are more and the result is in the order of keys.
     pub next: &'a [u8],
 }
 
@@ -156,11 +156,11 @@ pub enum Reply<'a> {
     Outcomes(Vec<OperationReply<'a>>),
     /// The whole request was refused, and changed nothing.
     Refused(ExecutionError),
-    /// This answers a repetition of a request. The first reply was lost on its way, and was too long to be kept.
+    /// The reply to a retry. The first reply was lost, and was too long for the session to cache.
     Brief(Brief),
 }
 
-/// The brief form of a reply that was too long to be kept.
+/// The brief form of a reply that was too long to cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Brief {
     /// The request was refused and changed nothing. The reason is lost.
@@ -185,13 +185,13 @@ pub enum ExecutionError {
     NotANumber(Box<[u8]>),
     /// The sum is beyond 64 bits.
     Overflow(Box<[u8]>),
-    /// The lease does not exist, or its time is over.
+    /// The lease does not exist, or has expired.
     LeaseNotFound(LeaseId),
     /// The id is taken.
     LeaseExists(LeaseId),
-    /// The revision is no longer known. This is the oldest one that is.
+    /// The revision is compacted. Contains the oldest available revision.
     Compacted(Revision),
-    /// The revision is in the future. This is the current one.
+    /// The revision is in the future. Contains the current revision.
     FutureRevision(Revision),
     /// The request visits too many keys, its result does not fit into a reply, or it deletes more than fits into one
     /// message of a watch.
@@ -384,18 +384,18 @@ pub(super) struct Writer<'a> {
     /// Where the reply starts.
     start: usize,
     /// Bytes left for entries.
-    room: usize,
-    /// Number of keys that the request may still look at.
-    visits: usize,
+    bytes_left: usize,
+    /// Number of keys that the request may still visit.
+    visits_left: usize,
     /// Bytes of events that it may still cause by deletions.
-    deletions: usize,
+    deletion_bytes_left: usize,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(out: &'a mut Vec<u8>) -> Self {
         let start = out.len();
         out.push(OUTCOMES);
-        Self { out, start, room: REPLY_MAX, visits: REQUEST_VISITED_MAX, deletions: DELETIONS_MAX }
+        Self { out, start, bytes_left: REPLY_MAX, visits_left: REQUEST_VISITED_MAX, deletion_bytes_left: DELETIONS_MAX }
     }
 
     /// Replaces everything that was written by the reason for a refusal.
@@ -405,21 +405,21 @@ impl<'a> Writer<'a> {
         error.encode(self.out);
     }
 
-    /// Takes bytes from what the result may still have.
-    pub fn take_room(&mut self, bytes: usize) -> Result<(), ExecutionError> {
-        self.room = self.room.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
+    /// Charges bytes against the size limit of the reply.
+    pub fn reserve_bytes(&mut self, bytes: usize) -> Result<(), ExecutionError> {
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 
-    /// Counts a key that the request looks at.
+    /// Counts a key that the request visits.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
-        self.visits = self.visits.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
+        self.visits_left = self.visits_left.checked_sub(1).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 
     /// Counts deletions whose events have this many bytes.
     pub fn delete(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
-        self.deletions = self.deletions.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
+        self.deletion_bytes_left = self.deletion_bytes_left.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
     }
 
@@ -428,7 +428,7 @@ impl<'a> Writer<'a> {
             self.out.extend_from_slice(&[WRITTEN, 0, 0, 0, 0]);
             return Ok(());
         };
-        self.take_room(pair.encoded_len())?;
+        self.reserve_bytes(pair.encoded_len())?;
         self.out.push(WRITTEN);
         self.list(|writer| pair.encode(writer.out));
         Ok(())
@@ -473,7 +473,7 @@ impl<'a> Writer<'a> {
         push_words(self.out, [lease, ttl, left]);
         self.list(|writer| {
             keys.try_for_each(|key| {
-                writer.take_room(4 + key.len())?;
+                writer.reserve_bytes(4 + key.len())?;
                 key.encode(writer.out);
                 Ok(())
             })
@@ -484,10 +484,10 @@ impl<'a> Writer<'a> {
         self.out.extend_from_slice(&[LEASES, 0]);
         let more = self.out.len() - 1;
         self.list(|writer| {
-            let fitting = writer.room / 8;
+            let fitting = writer.bytes_left / 8;
             let start = writer.out.len();
             leases.by_ref().take(fitting).for_each(|lease| lease.encode(writer.out));
-            writer.room -= writer.out.len() - start;
+            writer.bytes_left -= writer.out.len() - start;
         });
         self.out[more] = u8::from(leases.next().is_some());
     }
@@ -500,7 +500,7 @@ impl<'a> Writer<'a> {
         PairsWriter { writer: self, start, count: 0 }
     }
 
-    /// Writes the length of what `write` adds before it.
+    /// Prefixes the output of `write` with its length.
     fn list<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
         let start = self.out.len();
         self.out.extend_from_slice(&[0; 4]);
@@ -529,20 +529,20 @@ impl PairsWriter<'_, '_> {
         self.count += keys;
     }
 
-    /// Counts a key that this range looks at, found or not.
+    /// Counts a key that this range visits, found or not.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         self.writer.visit()
     }
 
     /// Adds a pair, if it fits into the reply.
     pub fn push(&mut self, pair: Pair<'_>) -> Result<(), ExecutionError> {
-        self.writer.take_room(pair.encoded_len())?;
+        self.writer.reserve_bytes(pair.encoded_len())?;
         pair.encode(self.writer.out);
         self.count += 1;
         Ok(())
     }
 
-    /// Ends the list. `next` is the key from which to go on, if there are `more`.
+    /// Ends the list. `next` is the key at which to continue, if there are `more`.
     pub fn end(self, more: bool, next: &[u8]) {
         let out = &mut *self.writer.out;
         let length = u32::try_from(out.len() - self.start - 12).expect("replies are bounded far below 4 GiB");

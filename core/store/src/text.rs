@@ -73,7 +73,7 @@ pub struct Page {
     pub next: Bytes,
 }
 
-/// Parses a line, with or without its line end, into a request, and tells whether it only reads.
+/// Parses a line, with or without its line end, into a request, and returns whether it is read-only.
 pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     let line = line.strip_suffix('\n').unwrap_or(line);
     let line = line.strip_suffix('\r').unwrap_or(line);
@@ -82,8 +82,8 @@ pub fn parse_line(line: &str) -> Result<(Access, Bytes), InvalidCommand> {
     finish(request)
 }
 
-/// Parses one command into a request, and tells whether it only reads. Its words are already separate and may contain
-/// any bytes. None of them is an option.
+/// Parses one command into a request, and returns whether it is read-only. Its words are already separate and may
+/// contain any bytes. None of them is an option.
 pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
     let words: Vec<Word<'_>> = words.iter().map(|word| Word { bytes: Cow::Borrowed(*word), is_quoted: true }).collect();
     let mut request = Vec::new();
@@ -109,11 +109,11 @@ pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
         Ok(Reply::Refused(error)) => return Err(format!("error: {error}").into_bytes()),
         Ok(Reply::Brief(brief @ Brief::Done { .. })) => return Ok(brief.to_string().into_bytes()),
         Ok(Reply::Brief(brief)) => return Err(format!("error: {brief}").into_bytes()),
-        Err(bad) => return Err(format!("error: {bad}").into_bytes()),
+        Err(error) => return Err(format!("error: {error}").into_bytes()),
     };
-    let mut is_whole = true;
-    let text = format_outcomes(List::new(request), &outcomes, &mut is_whole);
-    if is_whole { Ok(text) } else { Err(text) }
+    let mut is_complete = true;
+    let text = format_outcomes(List::new(request), &outcomes, &mut is_complete);
+    if is_complete { Ok(text) } else { Err(text) }
 }
 
 /// If a reply contains only the first part of a range: that part as text, and the request for the rest.

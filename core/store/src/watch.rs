@@ -5,8 +5,8 @@
 //! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
 //! ```
-//! A watch is a revision, not a queue: a member asks for the events from there on, and gets the revision from which to
-//! go on. So it survives a restored snapshot, and one that is slow costs nothing.
+//! A watch is a revision, not a queue: a member asks for the events from there on, and gets the revision at which to
+//! continue. So a watch survives a snapshot restore, and a slow watcher needs no buffer.
 
 use crate::{
     Keys, List, Pair,
@@ -32,7 +32,7 @@ pub struct Watch<'a> {
     pub no_puts: bool,
     /// Leave out deletions.
     pub no_deletes: bool,
-    /// Stay at a member that is cut off from the leader, and get the events that it has.
+    /// Stay on a member that is partitioned from the leader, and receive its local events.
     pub stale: bool,
 }
 

@@ -79,7 +79,7 @@ fn every_member_applies_a_write_with_its_caller() {
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
             .by(caller.clone())
     };
-    // One batch has them all, and a repetition by another caller changes nothing.
+    // One batch has them all, and a retry by another caller changes nothing.
     for request in (1..).zip(&callers).map(write) {
         cluster.feed(FOLLOWER, Input::Client { connection: ConnectionId(1), request });
     }
@@ -112,7 +112,7 @@ fn the_service_sees_the_caller_of_reads_and_watches() {
 }
 
 #[test]
-fn a_client_names_only_its_program() {
+fn client_cannot_claim_user_or_address() {
     let mut connection = Caller::at("192.0.2.1:9".parse().unwrap());
     for claimed in [ada(), Caller::ANONYMOUS] {
         let frame = Encoder::default().encode(&ClientRequest::new(1, Body::Members).by(claimed)).unwrap().concat();

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, Note, Options, Output, Participant,
-    RamCluster, Revision, Sequence, Span, Step, StepObserver,
+    Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
+    Participant, RamCluster, Revision, Sequence, Span, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
     service::{Access, Applied, BATCH_REPLY_BYTES_MAX, Captured, RequestError, Service},
 };
@@ -44,7 +44,7 @@ impl Service for Long {
 struct Refusals(Vec<Refusal>);
 
 impl StepObserver for Refusals {
-    fn observe(&mut self, step: &Step<'_>) {
+    fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
                 Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("it was refused"),
@@ -56,7 +56,7 @@ impl StepObserver for Refusals {
 }
 
 #[test]
-fn a_second_copy_of_a_refused_write_is_not_executed() {
+fn duplicate_of_refused_write_is_not_executed() {
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
     let options = Options { participant: Participant::Forward, ..Options::default() };
     let mut cluster: RamCluster<_, _> =

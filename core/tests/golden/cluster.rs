@@ -4,9 +4,9 @@ use super::{backup::Backup, disk::Disk, ledger::Ledger};
 use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, DiskError, DiskNonce, DiskResult, Envelope, Input, JournalOptions,
-    Node, NodeId, NodeSet, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Span, Step,
+    Node, NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamMember, Seal, SessionId, Span,
     StepObserver, Thrifty, journal,
-    message::{Body, Bootstrapped, ClientRequest, ClientResponse, PeerMessage, RequestKey},
+    message::{Body, BootstrapInfo, ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
 use iosdb_store::Store;
 use std::{
@@ -55,7 +55,7 @@ pub struct Transcript {
     /// The service's requests, to understand the replies.
     requests: BTreeMap<RequestKey, Bytes>,
     lines: Vec<String>,
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 /// The options of a script's members unless it sets others: small segments, no adaptive thrifty mode, and no reports of
@@ -135,8 +135,8 @@ impl Cluster {
     }
 
     /// The first violated invariant, if there is one.
-    pub fn verdict(&mut self) -> Result<(), String> {
-        self.observer.broken.take().map_or(Ok(()), Err)
+    pub fn check_invariants(&mut self) -> Result<(), String> {
+        self.observer.violation.take().map_or(Ok(()), Err)
     }
 
     pub fn is_up(&self, id: NodeId) -> bool {
@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     /// Formats an empty directory, to join a running cluster if there is one.
-    pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<Bootstrapped>) {
+    pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<BootstrapInfo>) {
         let actions = match bootstrapped {
             Some(bootstrapped) => {
                 journal::format_to_join(id, nonce, &self.configuration, bootstrapped).expect("of this cluster")
@@ -187,7 +187,7 @@ impl Cluster {
     }
 
     /// Feeds an event of the client's connection.
-    pub fn tell_of_connection(&mut self, id: NodeId, input: impl FnOnce(ConnectionId) -> Input) {
+    pub fn connection_event(&mut self, id: NodeId, input: impl FnOnce(ConnectionId) -> Input) {
         self.ram.step(id, input(self.client));
     }
 
@@ -205,7 +205,7 @@ impl Cluster {
 }
 
 impl StepObserver for Transcript {
-    fn observe(&mut self, step: &Step<'_>) {
+    fn observe(&mut self, step: &NodeStep<'_>) {
         let id = step.node;
         step.outputs.iter().for_each(|output| self.ledger.learn(output));
         for output in step.outputs {
@@ -214,7 +214,7 @@ impl StepObserver for Transcript {
                 Output::Note(note) => {
                     self.lines.push(format!("{id} {text}"));
                     if let Err(why) = self.ledger.check(id, note) {
-                        self.broken.get_or_insert(why);
+                        self.violation.get_or_insert(why);
                     }
                 }
                 Output::Send { message: PeerMessage::Hello(_), .. } if !self.shows_hellos => {}

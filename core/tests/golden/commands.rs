@@ -57,8 +57,8 @@
 
 use super::{backup, cluster::Cluster, forge, recover};
 use iosdb_core::{
-    Addresses, Disk, DiskError, DiskNonce, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
-    RamMember, Sequence, Setting, Span,
+    Addresses, DiskError, DiskNonce, DiskResult, Edit, EditError, Envelope, Index, Input, NodeId, NodeSet, OpId,
+    RamMember, RosterDisk, Sequence, Setting, Span,
     message::{Admin, Body, ClientRequest, ReadMode},
     service::Access,
 };
@@ -69,19 +69,19 @@ pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
     if joined.len() > 1 {
         cluster.holds_turn = true;
-        let done = joined.iter().try_for_each(|words| one(cluster, words));
+        let done = joined.iter().try_for_each(|words| run_command(cluster, words));
         cluster.holds_turn = false;
         cluster.ids().iter().for_each(|id| cluster.finish_turn(id));
         done?;
     } else {
-        one(cluster, words)?;
+        run_command(cluster, words)?;
     }
-    cluster.verdict()
+    cluster.check_invariants()
 }
 
-fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
+fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let name = *words.first().ok_or("an empty command")?;
-    let word = |place: usize| words.get(place).copied().ok_or(format!("`{name}` needs more words"));
+    let word = |position: usize| words.get(position).copied().ok_or(format!("`{name}` needs more words"));
     let node = || parse_node(word(1)?);
     match name {
         "elect" => elect(cluster, node()?),
@@ -91,18 +91,18 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         "transfer" => transfer(cluster, node()?, words.get(2).copied()),
         "put" | "delete" | "cas" | "get" | "compact" => request(cluster, node()?, name, &words[2..], Sequence(0)),
         "participant" | "stale" => read(cluster, node()?, name, words.get(2..).unwrap_or(&[])),
-        "pretend" => pretend(cluster, node()?, word(2)?, &words[3..].join(" ")),
-        "again" => again(cluster, node()?, words.get(2).copied()),
+        "pretend" => send_as_read(cluster, node()?, word(2)?, &words[3..].join(" ")),
+        "again" => repeat_write(cluster, node()?, words.get(2).copied()),
         "burst" => burst(cluster, node()?, number(word(2)?)?),
         "full" | "open" => {
-            cluster.tell_of_connection(node()?, |connection| Input::Flow { connection, open: name == "open" });
+            cluster.connection_event(node()?, |connection| Input::Flow { connection, open: name == "open" });
             Ok(())
         }
         "hang-up" => {
-            cluster.tell_of_connection(node()?, |connection| Input::Gone { connection });
+            cluster.connection_event(node()?, |connection| Input::Gone { connection });
             Ok(())
         }
-        "deliver" | "drop" | "duplicate" | "hold" => envelopes(cluster, name, &words[1..]),
+        "deliver" | "drop" | "duplicate" | "hold" => handle_envelopes(cluster, name, &words[1..]),
         "inquire" => inquire(cluster, node()?),
         "transferring" => transferring(cluster, word(1)?),
         "release" => {
@@ -110,16 +110,16 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             cluster.network.extend(held);
             Ok(())
         }
-        "settle" => unseen(cluster, |cluster| cluster.settle()),
+        "settle" => with_hidden_sends(cluster, |cluster| cluster.settle()),
         "run" => {
             let span = span(word(1)?)?;
-            unseen(cluster, |cluster| cluster.run_for(span))
+            with_hidden_sends(cluster, |cluster| cluster.run_for(span))
         }
         "time" => {
             let until = cluster.now + span(word(1)?)?;
             let some = words[2..].iter().map(|word| parse_node(word)).collect::<Result<NodeSet, _>>()?;
-            let who = if some.is_empty() { cluster.ids() } else { some };
-            cluster.fire_timers(until, who);
+            let nodes = if some.is_empty() { cluster.ids() } else { some };
+            cluster.fire_timers(until, nodes);
             Ok(())
         }
         "wake" => {
@@ -133,7 +133,7 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         "part" | "join" => link(cluster, word(1)?, name == "join"),
         "forge" => {
-            let (from, to) = way(word(1)?)?;
+            let (from, to) = parse_direction(word(1)?)?;
             let message = forge::message(&words[2..])?;
             let (from, to) = (from.ok_or("from whom?")?, to.ok_or("to whom?")?);
             cluster.deliver(Envelope { from, to, message });
@@ -145,13 +145,13 @@ fn one(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             Ok(())
         }
         "expect" => expect(cluster, node()?, &words[2..]),
-        _ => machine(cluster, name, words),
+        _ => run_machine_command(cluster, name, words),
     }
 }
 
 /// Commands for disks and processes.
-fn machine(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
-    let word = |place: usize| words.get(place).copied().ok_or(format!("`{name}` needs more words"));
+fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
+    let word = |position: usize| words.get(position).copied().ok_or(format!("`{name}` needs more words"));
     let id = || parse_node(word(1)?);
     match name {
         "disk" => {
@@ -255,7 +255,7 @@ fn span(word: &str) -> Result<Span, String> {
 }
 
 /// Parses a direction such as `n0>n1`, with `*` for any node.
-fn way(word: &str) -> Result<(Option<NodeId>, Option<NodeId>), String> {
+fn parse_direction(word: &str) -> Result<(Option<NodeId>, Option<NodeId>), String> {
     let (from, to) = word.split_once('>').ok_or(format!("`{word}` is not a link between two nodes"))?;
     let end = |word: &str| if word == "*" { Ok(None) } else { parse_node(word).map(Some) };
     Ok((end(from)?, end(to)?))
@@ -306,7 +306,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
     let mut roster = cluster.node(id)?.roster();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
         let nonce = DiskNonce(u128::from(learner.0) + 101);
-        let disk = Disk { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
+        let disk = RosterDisk { nonce, addresses: Addresses::default(), silent: None, commit_index: None };
         roster.learners.insert(learner, disk);
     }
     let change = match roster.edited(&edit) {
@@ -340,7 +340,7 @@ fn request(cluster: &mut Cluster, id: NodeId, verb: &str, arguments: &[&str], ac
     let expand = |word: &str| size(word).map_or(word.to_string(), |size| "v".repeat(size << 10));
     let expanded = line.split(' ').map(expand).collect::<Vec<_>>().join(" ");
     let (access, payload) = text::parse_line(&expanded).map_err(|_| format!("`{verb}` needs more words"))?;
-    cluster.observer.ledger.said(&payload, line);
+    cluster.observer.ledger.record_request(&payload, line);
     if access == Access::Read {
         cluster.tag += 1;
         let tag = cluster.tag;
@@ -364,11 +364,11 @@ fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result
     let (Access::Read, _) = text::parse_line(&line).map_err(|_| format!("`{line}` is not a command"))? else {
         return Err(format!("`{line}` is not a read"));
     };
-    pretend(cluster, id, mode, &line)
+    send_as_read(cluster, id, mode, &line)
 }
 
 /// Sends any command as a read: a client's claim need not be true.
-fn pretend(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
+fn send_as_read(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
     cluster.node(id)?;
     let (_, payload) = text::parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;
     cluster.tag += 1;
@@ -382,7 +382,7 @@ fn pretend(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<
     Ok(())
 }
 
-fn again(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Result<(), String> {
+fn repeat_write(cluster: &mut Cluster, id: NodeId, acked: Option<&str>) -> Result<(), String> {
     cluster.node(id)?;
     let Some(ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. }) = cluster.last_write.clone()
     else {
@@ -407,7 +407,7 @@ fn inquire(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 }
 
 fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
-    let (peer, to) = way(link)?;
+    let (peer, to) = parse_direction(link)?;
     cluster.step(to.ok_or("to whom?")?, Input::Transferring { peer: peer.ok_or("from whom?")? });
     Ok(())
 }
@@ -424,25 +424,25 @@ fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
 // ---- Network and time.
 
 /// Runs an action whose messages are delivered at once and hidden.
-fn unseen(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> Result<(), String> {
+fn with_hidden_sends(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) -> Result<(), String> {
     cluster.observer.hide_sends = true;
     act(cluster);
     cluster.observer.hide_sends = false;
     Ok(())
 }
 
-fn envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
-    let (from, to) = way(words.first().ok_or("on which link?")?)?;
+fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), String> {
+    let (from, to) = parse_direction(words.first().ok_or("on which link?")?)?;
     let all = words.last() == Some(&"all");
     let wanted = &words[1..words.len() - usize::from(all)];
     let mut matching = Vec::new();
-    for (place, envelope) in cluster.network.iter().enumerate() {
+    for (position, envelope) in cluster.network.iter().enumerate() {
         let ends = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
         let text = cluster.observer.ledger.rename(&envelope.message.to_string());
         let shown: Vec<&str> = text.split_whitespace().collect();
         let kind = wanted.first().is_none_or(|kind| shown.first() == Some(kind));
         if ends && kind && wanted.iter().all(|word| shown.contains(word)) {
-            matching.push(place);
+            matching.push(position);
         }
     }
     matching.truncate(if all { usize::MAX } else { 1 });
@@ -450,8 +450,8 @@ fn envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), St
         return Err("no such message is on its way".to_string());
     }
     let mut found = Vec::new();
-    for place in matching.into_iter().rev() {
-        found.insert(0, cluster.network.remove(place).expect("just seen"));
+    for position in matching.into_iter().rev() {
+        found.insert(0, cluster.network.remove(position).expect("just seen"));
     }
     for envelope in found {
         match name {
@@ -472,7 +472,7 @@ fn envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<(), St
 /// acts.
 fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let mut leads = false;
-    unseen(cluster, |cluster| leads = cluster.elect(id))?;
+    with_hidden_sends(cluster, |cluster| leads = cluster.elect(id))?;
     if !leads {
         return Err(format!("{id} does not come to lead"));
     }
@@ -482,7 +482,7 @@ fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
 
 fn cut(cluster: &mut Cluster, what: &str) -> Result<(), String> {
     if what.contains('>') {
-        let (from, to) = way(what)?;
+        let (from, to) = parse_direction(what)?;
         cluster.cuts.insert((from.ok_or("from whom?")?, to.ok_or("to whom?")?));
         return Ok(());
     }
@@ -494,7 +494,7 @@ fn cut(cluster: &mut Cluster, what: &str) -> Result<(), String> {
 }
 
 fn link(cluster: &mut Cluster, between: &str, up: bool) -> Result<(), String> {
-    let (Some(one), Some(other)) = way(between)? else { return Err("between which two?".to_string()) };
+    let (Some(one), Some(other)) = parse_direction(between)? else { return Err("between which two?".to_string()) };
     for (from, to) in [(one, other), (other, one)] {
         if up {
             cluster.cuts.remove(&(from, to));

@@ -10,7 +10,7 @@ pub struct Disk {
     durable: RamDisk,
     /// Written by a process that died before its sync: readable, and lost if the power fails.
     cached: Vec<DiskAction>,
-    /// The facts in durable writes, with their positions.
+    /// The records in durable writes, with their positions.
     extents: Vec<(FileId, Extent)>,
     /// A copy of the directory, made by the script.
     copy: Option<RamDisk>,
@@ -111,8 +111,8 @@ impl Disk {
         }
     }
 
-    fn rot(&mut self, is_it: impl Fn(&Fact) -> bool, at: u64) -> Result<(), String> {
-        let found = self.extents.iter().rev().find(|(_, extent)| is_it(&extent.fact));
+    fn rot(&mut self, is_target: impl Fn(&Fact) -> bool, at: u64) -> Result<(), String> {
+        let found = self.extents.iter().rev().find(|(_, extent)| is_target(&extent.fact));
         let Some((file, extent)) = found else { return Err("nothing of that is durable".to_string()) };
         let (file, offset) = (*file, extent.offset + at);
         self.flip(file, offset)

@@ -1,4 +1,4 @@
-//! Forged messages, as a stranger, a faulty member or a damaged link may produce them.
+//! Forged messages, as a non-member, a faulty member or a damaged link may produce them.
 
 use iosdb_core::{
     Digest, DiskNonce, Incarnation, Index, NodeId, View,

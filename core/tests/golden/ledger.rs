@@ -17,7 +17,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Records a request, so that it can be named in a batch.
-    pub fn said(&mut self, payload: &[u8], line: String) {
+    pub fn record_request(&mut self, payload: &[u8], line: String) {
         self.lines.insert(payload.to_vec(), line);
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A script (`*.txt` in this directory) starts with a sentence that states what must happen, followed by commands.
 //! Below each command, indented, are *its effects* on the nodes: trace events, messages, replies and disk operations in
-//! their text form. The test compares these lines with the actual ones. `UPDATE_EXPECT=1 cargo test -p iosdb-core --test
-//! nodes` rewrites them; read every changed line before you commit it.
+//! their text form. The test compares these lines with the actual ones. `UPDATE_EXPECT=1 cargo test -p iosdb-core
+//! --test nodes` rewrites them; read every changed line before you commit it.
 //!
 //! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks cannot be
 //! rewritten away: `expect` states a fact, and [`ledger`] verifies in every script that no index gets two batches where
@@ -32,7 +32,7 @@ fn scripts() -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_script_still_has_its_recorded_output() {
+fn scripts_match_recorded_output() {
     let mut failed = Vec::new();
     for path in scripts() {
         let text = fs::read_to_string(&path).expect("a readable script");
@@ -49,8 +49,8 @@ fn every_script_still_has_its_recorded_output() {
 }
 
 #[test]
-fn a_script_that_breaks_a_rule_is_told_so() {
-    for (script, complaint) in [
+fn invalid_script_reports_line_and_error() {
+    for (script, expected_error) in [
         ("Nothing.\n\n> elect n0\n", "line 3: the first command is `cluster`"),
         ("Nothing.\n\n> cluster nodes=3\n> dance n0\n", "line 4: there is no command `dance`"),
         ("Nothing.\n\n> cluster nodes=3\n> put n0\n", "line 4: `put` needs more words"),
@@ -59,12 +59,12 @@ fn a_script_that_breaks_a_rule_is_told_so() {
         ("> cluster nodes=3\n", "line 1: a script opens with what must happen"),
     ] {
         let why = script::run(script).expect_err(script);
-        assert!(why.contains(complaint), "{script}: {why}");
+        assert!(why.contains(expected_error), "{script}: {why}");
     }
 }
 
 #[test]
-fn every_note_and_every_reason_to_ignore_appears_in_a_script() {
+fn scripts_cover_all_notes_and_ignore_reasons() {
     let text: String = scripts().iter().map(|path| fs::read_to_string(path).expect("a readable script")).collect();
     assert_eq!(coverage::missing(&text), Vec::<String>::new());
 }

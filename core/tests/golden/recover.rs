@@ -3,7 +3,7 @@
 use super::{backup::Backup, cluster::Cluster, commands::parse_node};
 use iosdb_core::{
     Index, InstantDisk, NodeId, NodeSet, journal,
-    recover::{Recovery, Remains},
+    recover::{Recovery, SurvivingDisk},
 };
 use iosdb_store::Store;
 
@@ -37,8 +37,8 @@ pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         let id = parse_node(word)?;
         let service = Store::default();
         let disk = &mut cluster.member(id)?.disk.readable();
-        let remains = Remains::read(&cluster.configuration, &cluster.options, service, disk);
-        if let Err(why) = recovery.add(remains.map_err(|error| error.to_string())?) {
+        let survivor = SurvivingDisk::read(&cluster.configuration, &cluster.options, service, disk);
+        if let Err(why) = recovery.add(survivor.map_err(|error| error.to_string())?) {
             cluster.show(format!("{id} does not count: {why}"));
         }
     }

@@ -6,18 +6,18 @@ use super::{cluster::Cluster, commands};
 pub fn run(text: &str) -> Result<String, String> {
     let mut shown = String::new();
     let mut cluster = None;
-    for (place, line) in text.lines().enumerate() {
+    for (position, line) in text.lines().enumerate() {
         // Indented lines are the output of an earlier run.
         if line.starts_with("    ") {
             continue;
         }
-        if place == 0 && (line.is_empty() || line.starts_with(['>', '#'])) {
+        if position == 0 && (line.is_empty() || line.starts_with(['>', '#'])) {
             return Err("line 1: a script opens with what must happen, in a sentence".to_string());
         }
         shown.push_str(line);
         shown.push('\n');
         let Some(command) = line.strip_prefix("> ") else { continue };
-        let lines = perform(&mut cluster, command).map_err(|why| format!("line {}: {why}\n{shown}", place + 1))?;
+        let lines = perform(&mut cluster, command).map_err(|why| format!("line {}: {why}\n{shown}", position + 1))?;
         for line in lines {
             shown.push_str("    ");
             shown.push_str(&line);

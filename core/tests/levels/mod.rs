@@ -1,4 +1,4 @@
-//! Levels of a cluster: its data directories open for ever, and older programs open them until the level is raised.
+//! Levels of a cluster: its data directories stay readable, and older binaries open them until the level is raised.
 //!
 //! `level-1.txt` and the others are data directories, written by the first program with that level. They must never
 //! change. Parts that are not listed are zero. To add one, list it as an empty file, and run the tests with
@@ -7,8 +7,8 @@
 mod recording;
 
 use iosdb_core::{
-    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, NodeId, OpenError, Options, Output,
-    RamCluster, RamDisk, Span, Step, StepObserver,
+    Batch, Change, Configuration, ConfigurationDraft, DiskAction, FileId, NodeId, NodeStep, OpenError, Options, Output,
+    RamCluster, RamDisk, Span, StepObserver,
     message::{Admin, ClientRequest},
 };
 use iosdb_store::Store;
@@ -55,7 +55,7 @@ type Cluster = RamCluster<Store, DiskLog>;
 struct DiskLog(Vec<DiskAction>);
 
 impl StepObserver for DiskLog {
-    fn observe(&mut self, step: &Step<'_>) {
+    fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             if let Output::Disk { action, .. } = output {
                 self.0.push(action.clone());
@@ -73,7 +73,7 @@ fn cluster(text: Option<&str>) -> Cluster {
     cluster
 }
 
-/// Restarts the member with a program that supports levels up to `level`, and lets it lead.
+/// Restarts the member with a binary that supports levels up to `level`, and lets it lead.
 fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     cluster.stop(N0);
     cluster.options.level = level;
@@ -91,7 +91,7 @@ fn level_of(action: &DiskAction) -> Option<u32> {
 }
 
 #[test]
-fn every_program_opens_the_data_directories_of_all_levels() {
+fn data_directories_of_all_levels_open() {
     for (level, text) in DIRECTORIES {
         if text.is_empty() {
             let path = format!("{}/tests/levels/level-{level}.txt", env!("CARGO_MANIFEST_DIR"));
@@ -109,7 +109,7 @@ fn every_program_opens_the_data_directories_of_all_levels() {
 }
 
 #[test]
-fn an_older_program_opens_a_directory_until_the_level_is_raised() {
+fn downgrade_works_until_level_is_raised() {
     for (old, text) in DIRECTORIES.into_iter().filter(|(level, _)| *level < iosdb_core::NEWEST_LEVEL) {
         let new = old + 1;
         let mut cluster = cluster(Some(text));

@@ -1,17 +1,17 @@
 //! Changes the configuration of a running cluster: reads the leader's roster, edits it, asks for the change, and waits
-//! until it is in force. If the leader is to be removed, it hands over first.
+//! until it is in force. If the leader is to be removed, it transfers leadership first.
 
 use crate::driver::{AskError, ask_member, find_cluster};
 use iosdb_core::{
-    Change, ClusterId, Edit, EditError, Progress, Roster, Span, Time,
+    Change, ChangeProgress, ClusterId, Edit, EditError, Roster, Span, Time,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_net::clock::Clock;
 use std::{collections::VecDeque, fmt, io, time::Duration};
 
-/// The pause before a member is asked again.
-const PAUSE: Duration = Duration::from_millis(20);
-/// Longest wait for the roster of one member, so that one that hangs does not use up the time.
+/// Delay before a request to a member is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout for the roster of one member, so that a hung member does not use up the overall timeout.
 const ROSTER_TIMEOUT: Span = Span::secs(1);
 
 /// The reason why a cluster does not have the configuration that was asked for.
@@ -116,7 +116,7 @@ impl Operator {
         }
     }
 
-    /// Carries out `edit`. A refusal is reported only when the time is over, because its reason may end: a new disk
+    /// Carries out `edit`. A refusal is reported only at the timeout, because its cause may be transient: a new disk
     /// catches up, or an election is decided. With `force`, the new quorums may depend on a new disk.
     pub fn change(&mut self, edit: &Edit, force: bool) -> Result<Changed, ChangeError> {
         self.change_if(edit, force, |_, _| Ok(()))
@@ -176,20 +176,20 @@ impl Operator {
     /// Waits until the epoch of `change` is in force. If the change names the disks, that includes the first entry
     /// of the epoch: only then may the disks of removed members be destroyed.
     fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
-        // The last refusal may have come just before the end of the time.
+        // The last refusal may have come just before the timeout.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
         loop {
             if let Ok(roster) = self.roster() {
                 let epoch = roster.in_force.epoch;
                 match roster.progress_of(change) {
-                    Progress::Pending => {}
-                    Progress::Done => return Ok(roster),
-                    Progress::Lost => {
+                    ChangeProgress::Pending => {}
+                    ChangeProgress::Done => return Ok(roster),
+                    ChangeProgress::Lost => {
                         return Err(ChangeError::NotDone(format!(
                             "another change came first; epoch {epoch} is in force"
                         )));
                     }
-                    Progress::Unknown => {
+                    ChangeProgress::Unknown => {
                         return Err(ChangeError::Unknown(format!("a later change has led to epoch {epoch}")));
                     }
                 }
@@ -200,10 +200,10 @@ impl Operator {
         }
     }
 
-    /// Waits a moment. Returns false if the time is over.
+    /// Waits before a retry. Returns false after the timeout.
     #[expect(clippy::disallowed_methods, reason = "this client blocks")]
     fn pause(&mut self) -> bool {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_INTERVAL);
         self.clock.now() < self.deadline
     }
 }

@@ -1,8 +1,8 @@
 //! Makes the requests of Go clients acceptable to `h2`.
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
-//! `:authority` of a request. That is no valid authority. Servers in Go accept it, and `h2` refuses the request.
-//! So a constant takes the place of an invalid authority before `h2` sees it. A valid one stays, because the rules for
+//! `:authority` of a request. That is not a valid authority. Servers in Go accept it, and `h2` refuses the request. So
+//! a constant replaces an invalid authority before `h2` sees it. A valid one stays, because the rules for
 //! [browsers](crate::browsers) need it.
 //!
 //! ```text
@@ -28,7 +28,7 @@ const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The index of the name `:authority`.
 const AUTHORITY: usize = 1;
-/// The encoded value that takes its place: a length and a letter.
+/// The encoded replacement of an invalid authority: a length and a letter.
 const CONSTANT: [u8; 2] = [1, b'h'];
 /// The characters of HPACK's Huffman code (RFC 7541, appendix B) that hosts need: the length of a code in bits, the
 /// first code, and the characters that have it and the following ones.
@@ -43,16 +43,16 @@ const HUFFMAN: [(u32, u32, &[u8]); 5] = [
 /// The received bytes of one connection.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    /// Bytes that pass unchanged.
-    passing: usize,
-    /// The beginning of a frame.
+    /// Number of further bytes that pass through unchanged.
+    passthrough: usize,
+    /// The received part of an incomplete frame.
     frame: BytesMut,
     has_reset: bool,
 }
 
 impl Default for Filter {
     fn default() -> Self {
-        Self { passing: PREFACE, frame: BytesMut::new(), has_reset: false }
+        Self { passthrough: PREFACE, frame: BytesMut::new(), has_reset: false }
     }
 }
 
@@ -60,10 +60,10 @@ impl Filter {
     /// Appends received bytes to `out`.
     pub fn pass(&mut self, mut bytes: &[u8], out: &mut BytesMut) {
         while !bytes.is_empty() {
-            if self.passing > 0 {
-                let (passing, rest) = bytes.split_at(self.passing.min(bytes.len()));
-                out.extend_from_slice(passing);
-                self.passing -= passing.len();
+            if self.passthrough > 0 {
+                let (passthrough, rest) = bytes.split_at(self.passthrough.min(bytes.len()));
+                out.extend_from_slice(passthrough);
+                self.passthrough -= passthrough.len();
                 bytes = rest;
                 continue;
             }
@@ -74,7 +74,7 @@ impl Filter {
             let Some(length) = self.length() else { continue };
             let kind = self.frame[3];
             if !matches!(kind, HEADERS | RST_STREAM) || length > FRAME_HEAD + FRAME_MAX {
-                self.passing = length - self.frame.len();
+                self.passthrough = length - self.frame.len();
                 out.extend_from_slice(&self.frame);
                 self.frame.clear();
             } else if self.frame.len() == length {
@@ -89,12 +89,12 @@ impl Filter {
         }
     }
 
-    /// Whether a frame that cancels a request has passed since the last time.
+    /// Whether a `RST_STREAM` frame has passed since the last call.
     pub fn take_reset(&mut self) -> bool {
         std::mem::take(&mut self.has_reset)
     }
 
-    /// The length of the frame with its head, if that has arrived.
+    /// The length of the frame including its header, once the header has arrived.
     fn length(&self) -> Option<usize> {
         let [a, b, c, ..] = *self.frame.first_chunk::<FRAME_HEAD>()?;
         Some(FRAME_HEAD + u32::from_be_bytes([0, a, b, c]) as usize)
@@ -102,7 +102,7 @@ impl Filter {
 }
 
 fn replace_authority(frame: &[u8], out: &mut BytesMut) {
-    let value = block(frame).and_then(|block| find_authority(frame, block));
+    let value = header_block(frame).and_then(|header_block| find_authority(frame, header_block));
     let Some(value) = value.filter(|value| !is_valid(&frame[value.clone()])) else {
         return out.extend_from_slice(frame);
     };
@@ -115,7 +115,7 @@ fn replace_authority(frame: &[u8], out: &mut BytesMut) {
 
 /// Whether an encoded value with its length is an authority that `h2` accepts.
 fn is_valid(value: &[u8]) -> bool {
-    let Some((_, at)) = integer(value, 0, 7) else { return false };
+    let Some((_, at)) = decode_integer(value, 0, 7) else { return false };
     let text = if value[0] & 0x80 == 0 { Some(value[at..].to_vec()) } else { huffman_decoded(&value[at..]) };
     text.is_some_and(|text| Authority::try_from(text).is_ok())
 }
@@ -137,8 +137,8 @@ fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     (length < 8 && code == (1 << length) - 1).then_some(text)
 }
 
-/// Where the compressed headers are in a frame.
-fn block(frame: &[u8]) -> Option<Range<usize>> {
+/// The position of the header block in a frame.
+fn header_block(frame: &[u8]) -> Option<Range<usize>> {
     let flags = frame[4];
     let (mut start, mut end) = (FRAME_HEAD, frame.len());
     if flags & PADDED != 0 {
@@ -151,13 +151,13 @@ fn block(frame: &[u8]) -> Option<Range<usize>> {
     (start <= end).then_some(start..end)
 }
 
-/// Where the value of the authority is, with its length, unless it is an index or empty.
-fn find_authority(frame: &[u8], block: Range<usize>) -> Option<Range<usize>> {
-    let (mut at, bytes) = (block.start, &frame[..block.end]);
+/// The position of the authority's value and its length prefix. `None` if the field is indexed or empty.
+fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usize>> {
+    let (mut at, bytes) = (header_block.start, &frame[..header_block.end]);
     loop {
         let kind = *bytes.get(at)?;
-        // The first bits tell the kind of a field: an index, a field to be remembered, a new size of the table, or a
-        // field that is not remembered.
+        // The first bits select the representation: indexed, literal with indexing, table size update, or plain
+        // literal.
         let bits = match kind {
             0x80.. => 7,
             0x40.. => 6,
@@ -165,14 +165,14 @@ fn find_authority(frame: &[u8], block: Range<usize>) -> Option<Range<usize>> {
             _ => 4,
         };
         let name;
-        (name, at) = integer(bytes, at, bits)?;
+        (name, at) = decode_integer(bytes, at, bits)?;
         if matches!(bits, 7 | 5) {
             continue;
         }
         if name == 0 {
-            at = end_of_text(bytes, at)?;
+            at = end_of_string(bytes, at)?;
         }
-        let end = end_of_text(bytes, at)?;
+        let end = end_of_string(bytes, at)?;
         if name == AUTHORITY {
             return (end > at + 1).then_some(at..end);
         }
@@ -181,11 +181,11 @@ fn find_authority(frame: &[u8], block: Range<usize>) -> Option<Range<usize>> {
 }
 
 /// Decodes an integer that begins in the last `bits` of a byte. Returns it with the position after it.
-fn integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usize)> {
-    let most = (1 << bits) - 1;
-    let mut number = usize::from(*bytes.get(at)?) & most;
+fn decode_integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usize)> {
+    let prefix_max = (1 << bits) - 1;
+    let mut number = usize::from(*bytes.get(at)?) & prefix_max;
     at += 1;
-    if number < most {
+    if number < prefix_max {
         return Some((number, at));
     }
     for shift in [0, 7, 14] {
@@ -199,8 +199,8 @@ fn integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usize)> {
     None
 }
 
-fn end_of_text(bytes: &[u8], at: usize) -> Option<usize> {
-    let (length, at) = integer(bytes, at, 7)?;
+fn end_of_string(bytes: &[u8], at: usize) -> Option<usize> {
+    let (length, at) = decode_integer(bytes, at, 7)?;
     Some(at + length).filter(|end| *end <= bytes.len())
 }
 
@@ -212,8 +212,8 @@ mod tests {
         [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, 1][..], payload].concat()
     }
 
-    /// What comes out if the bytes arrive in pieces of any length.
-    fn passed(bytes: &[u8]) -> Vec<u8> {
+    /// The output of the filter, which must not depend on how the input is split.
+    fn filtered(bytes: &[u8]) -> Vec<u8> {
         let results = (1..=bytes.len()).map(|length| {
             let (mut filter, mut out) = (Filter::default(), BytesMut::new());
             bytes.chunks(length).for_each(|piece| filter.pass(piece, &mut out));
@@ -240,18 +240,18 @@ mod tests {
         ] {
             let request = |fields: &[u8]| frame(HEADERS, flags, &[head, fields, tail].concat());
             let all = |fields| [&preface[..], &others, &request(fields), &others].concat();
-            assert_eq!(passed(&all(&before)), all(&after));
+            assert_eq!(filtered(&all(&before)), all(&after));
         }
     }
 
     #[test]
-    fn a_valid_authority_stays() {
+    fn valid_authority_is_kept() {
         // The second one is an example of RFC 7541.
         let example = b"\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
         assert_eq!(huffman_decoded(&example[1..]).unwrap(), b"www.example.com");
         for value in [&b"\x0a[::1]:2379"[..], example] {
             let bytes = [&[b'x'; PREFACE][..], &frame(HEADERS, 0, &[&[0x41], value].concat())].concat();
-            assert_eq!(passed(&bytes), bytes);
+            assert_eq!(filtered(&bytes), bytes);
         }
         let url = b"\x91\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
         assert_eq!(huffman_decoded(&url[1..]).unwrap(), b"https://www.example.com");
@@ -259,12 +259,12 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_passes_unchanged() {
+    fn other_frames_pass_unchanged() {
         let blocks: [&[u8]; 5] = [b"", &[0x41], &[0x41, 0], &[0x41, 0x7f, 0xff, 0xff, 0xff], &[0x41, 9, b'a']];
-        for block in blocks {
+        for header_block in blocks {
             for flags in [0, PADDED, PRIORITY] {
-                let bytes = [&[b'x'; PREFACE][..], &frame(HEADERS, flags, block)].concat();
-                assert_eq!(passed(&bytes), bytes, "{block:?}");
+                let bytes = [&[b'x'; PREFACE][..], &frame(HEADERS, flags, header_block)].concat();
+                assert_eq!(filtered(&bytes), bytes, "{header_block:?}");
             }
         }
     }

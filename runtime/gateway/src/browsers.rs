@@ -25,17 +25,17 @@ pub struct Names(BTreeSet<String>);
 impl Names {
     /// Takes the names from addresses of the form `host:port`.
     pub fn of<'a>(addresses: impl Iterator<Item = &'a String>) -> Self {
-        Self(addresses.map(|address| name_of(address)).collect())
+        Self(addresses.map(|address| host_name(address)).collect())
     }
 
-    fn has(&self, authority: &str) -> bool {
-        let name = name_of(authority);
+    fn contains(&self, authority: &str) -> bool {
+        let name = host_name(authority);
         name == "localhost" || name.parse::<IpAddr>().is_ok() || self.0.contains(&name)
     }
 }
 
 /// The host in `host:port`, without the brackets of IPv6.
-fn name_of(authority: &str) -> String {
+fn host_name(authority: &str) -> String {
     let host = match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
         None => authority.rsplit_once(':').map_or(authority, |(host, _)| host),
@@ -51,7 +51,7 @@ fn host_of<B>(request: &Request<B>) -> &str {
     authority.or_else(header).unwrap_or_default()
 }
 
-fn names_its_page<B>(request: &Request<B>) -> bool {
+fn has_origin_header<B>(request: &Request<B>) -> bool {
     ["sec-fetch-site", "origin", "referer"].iter().any(|header| request.headers().contains_key(*header))
 }
 
@@ -62,7 +62,7 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
     // A script in a page can choose this language, but then its browser adds `Origin`, except to GET and HEAD.
     let has_any_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
-    names_its_page(request) || (headers.contains_key("accept-language") && !has_only_mode && !has_any_language)
+    has_origin_header(request) || (headers.contains_key("accept-language") && !has_only_mode && !has_any_language)
 }
 
 /// Refuses a request for data that a browser sent for a page of another site. The error is the reason.
@@ -72,26 +72,26 @@ pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(
     }
     let headers = request.headers();
     let host = host_of(request);
-    if !names.has(host) {
+    if !names.contains(host) {
         let why = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
                    name is yours, use it in an address of this member in ios.toml";
         return Err(format!("a browser asks for {host:?}, which {why}"));
     }
-    let same_origin = |value: &HeaderValue| value.to_str().is_ok_and(|origin| is_of(origin, host));
+    let same_origin = |value: &HeaderValue| value.to_str().is_ok_and(|origin| is_same_origin(origin, host));
     let mut sites = headers.get_all("sec-fetch-site").iter();
     let mut pages = headers.get_all("origin").iter().chain(headers.get_all("referer"));
     if !sites.all(|site| site == "none" || site == "same-origin") || !pages.all(same_origin) {
         return Err("a page of another site must not use this member through a browser".to_owned());
     }
-    if access == Access::Write && !names_its_page(request) {
-        let how = if request.method() == Method::GET { "; send it with POST" } else { "" };
-        return Err(format!("a browser must say for which page it writes{how}"));
+    if access == Access::Write && !has_origin_header(request) {
+        let hint = if request.method() == Method::GET { "; send it with POST" } else { "" };
+        return Err(format!("a browser must say for which page it writes{hint}"));
     }
     Ok(())
 }
 
 /// Whether a page or origin is at `host`. The scheme may differ behind a proxy that terminates TLS.
-fn is_of(page: &str, host: &str) -> bool {
+fn is_same_origin(page: &str, host: &str) -> bool {
     let Some((scheme, rest)) = page.split_once("://") else { return false };
     let port = match scheme {
         "http" => ":80",
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     /// Whether a read and a write are permitted.
-    fn let_in(method: &str, headers: &str) -> (bool, bool) {
+    fn permitted(method: &str, headers: &str) -> (bool, bool) {
         let names = Names::of(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
         let mut request = Request::builder().method(method).uri("/keys/a");
         for line in headers.lines() {
@@ -126,24 +126,24 @@ mod tests {
     #[test]
     fn programs_may_use_any_name() {
         for headers in ["Host: ios.prod.svc:80\r\n", "Host: evil.example\r\nContent-Type: text/plain\r\n"] {
-            assert_eq!((let_in("GET", headers), let_in("PUT", headers)), (BOTH, BOTH), "{headers}");
+            assert_eq!((permitted("GET", headers), permitted("PUT", headers)), (BOTH, BOTH), "{headers}");
         }
     }
 
     #[test]
     fn fetch_outside_a_browser_is_a_program() {
         let node = "Host: ios.prod.svc\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
-        assert_eq!((let_in("GET", node), let_in("POST", node)), (BOTH, BOTH));
+        assert_eq!((permitted("GET", node), permitted("POST", node)), (BOTH, BOTH));
         // A page that has rebound its name can send the same GET.
         let deno = "Host: ios.prod.svc\r\nAccept-Language: *\r\n";
-        assert_eq!((let_in("GET", deno), let_in("POST", deno)), (NONE, BOTH));
+        assert_eq!((permitted("GET", deno), permitted("POST", deno)), (NONE, BOTH));
         for page in ["Sec-Fetch-Site: same-origin\r\n", "Origin: http://ios.prod.svc\r\n"] {
-            assert_eq!(let_in("POST", &format!("{node}{page}")), NONE, "{page}");
+            assert_eq!(permitted("POST", &format!("{node}{page}")), NONE, "{page}");
         }
     }
 
     #[test]
-    fn pages_of_this_member_may_use_it() {
+    fn same_origin_pages_have_access() {
         for headers in [
             "Host: 127.0.0.1:24020\r\nOrigin: http://127.0.0.1:24020\r\n",
             "Host: [::1]:24020\r\nOrigin: http://[::1]:24020\r\n",
@@ -151,7 +151,7 @@ mod tests {
             "Host: ios-0.ios\r\nOrigin: https://ios-0.ios\r\nReferer: https://ios-0.ios/keys/b\r\n",
             "Host: 127.0.0.1\r\nSec-Fetch-Site: none\r\nAccept-Language: en\r\n",
         ] {
-            assert_eq!(let_in("POST", headers), BOTH, "{headers}");
+            assert_eq!(permitted("POST", headers), BOTH, "{headers}");
         }
     }
 
@@ -164,7 +164,7 @@ mod tests {
             "Host: evil.example\r\nAccept-Language: en\r\n",
             "Host: 127.0.0.1.evil.example\r\nAccept-Language: en\r\n",
         ] {
-            assert_eq!((let_in("GET", headers), let_in("POST", headers)), (NONE, NONE), "{headers}");
+            assert_eq!((permitted("GET", headers), permitted("POST", headers)), (NONE, NONE), "{headers}");
         }
     }
 
@@ -181,12 +181,12 @@ mod tests {
             "Origin: http://127.0.0.1\r\nSec-Fetch-Site: same-site\r\n",
         ] {
             let headers = format!("Host: 127.0.0.1\r\n{header}");
-            assert_eq!((let_in("GET", &headers), let_in("POST", &headers)), (NONE, NONE), "{headers}");
+            assert_eq!((permitted("GET", &headers), permitted("POST", &headers)), (NONE, NONE), "{headers}");
         }
     }
 
     #[test]
-    fn a_browser_that_names_no_page_can_only_read() {
-        assert_eq!(let_in("GET", "Host: 10.0.0.1\r\nAccept-Language: en\r\n"), (true, false));
+    fn browser_without_origin_headers_can_only_read() {
+        assert_eq!(permitted("GET", "Host: 10.0.0.1\r\nAccept-Language: en\r\n"), (true, false));
     }
 }

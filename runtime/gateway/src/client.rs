@@ -1,7 +1,7 @@
 //! A client of the protocol of etcd v3, as a state machine over bytes: the counterpart of [`http2`](crate::http2).
 //!
-//! Its driver owns the socket. After received bytes and new calls, [`Client::advance`] does what can be done, and
-//! [`Client::take_output`] returns the bytes to send. Then each [`ClientCall`] tells whether it has a reply.
+//! Its driver owns the socket. After received bytes and new calls, [`Client::advance`] drives the connection, and
+//! [`Client::take_output`] returns the bytes to send. Then each [`ClientCall`] can be polled for its reply.
 
 use crate::{
     error::{COMPACTED, COMPRESSED, Code},
@@ -25,7 +25,7 @@ use std::{
 const OK: i32 = 0;
 /// The longest reply that is accepted.
 const REPLY_MAX: usize = 64 << 20;
-/// Bytes that the server may send before the driver has read them, for one call and for all together.
+/// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 
@@ -38,7 +38,7 @@ pub struct Client {
     url: String,
 }
 
-/// Why a call has no reply.
+/// The error of a failed call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CallError {
     pub code: Code,
@@ -50,12 +50,12 @@ impl CallError {
         Self { code, text: text.to_string() }
     }
 
-    /// The connection is of no more use, for this reason.
+    /// The error for a lost connection.
     pub fn lost(why: impl fmt::Display) -> Self {
         Self::new(Code::Unavailable, why)
     }
 
-    /// A revision that was asked for is compacted.
+    /// The error for a compacted revision.
     pub fn compacted() -> Self {
         Self::new(Code::OutOfRange, COMPACTED.text)
     }
@@ -65,12 +65,12 @@ impl CallError {
         self.code == Code::Unavailable
     }
 
-    /// Whether a shorter reply would have been accepted.
+    /// Whether the reply exceeded a size limit.
     pub fn is_too_long(&self) -> bool {
         self.code == Code::ResourceExhausted
     }
 
-    /// Whether the revision that was asked for is compacted.
+    /// Whether the requested revision is compacted.
     pub fn is_compacted(&self) -> bool {
         self.code == Code::OutOfRange
     }
@@ -87,20 +87,20 @@ fn context() -> Context<'static> {
 }
 
 impl Client {
-    /// A client that has nothing to send but its greeting. `url` has no path: `http://host:port`.
+    /// A client that has queued only the connection preface. `url` has no path: `http://host:port`.
     pub fn new(url: &str) -> Self {
         Self::with_windows(url, STREAM_WINDOW, CONNECTION_WINDOW)
     }
 
-    pub(crate) fn with_windows(url: &str, of_stream: u32, of_connection: u32) -> Self {
+    pub(crate) fn with_windows(url: &str, stream_window: u32, connection_window: u32) -> Self {
         let pipe = Pipe::default();
-        let mut greeting = Box::pin(
+        let mut handshake = Box::pin(
             client::Builder::new()
-                .initial_window_size(of_stream)
-                .initial_connection_window_size(of_connection)
+                .initial_window_size(stream_window)
+                .initial_connection_window_size(connection_window)
                 .handshake(pipe.clone()),
         );
-        let Poll::Ready(Ok((sender, connection))) = greeting.as_mut().poll(&mut context()) else {
+        let Poll::Ready(Ok((sender, connection))) = handshake.as_mut().poll(&mut context()) else {
             unreachable!("the greeting does not wait for the server, and fits into the pipe")
         };
         Self { pipe, connection, sender, url: url.to_owned() }
@@ -111,7 +111,7 @@ impl Client {
         self.pipe.receive(|input| input.extend_from_slice(bytes));
     }
 
-    /// Does everything that can be done now. An error means that the connection is of no more use.
+    /// Makes all possible progress without blocking. An error means that the connection is lost.
     pub fn advance(&mut self) -> Result<(), Closed> {
         match Pin::new(&mut self.connection).poll(&mut context()) {
             Poll::Pending => Ok(()),
@@ -125,7 +125,7 @@ impl Client {
         self.pipe.take_output()
     }
 
-    /// Begins a call of a method. Returns `None` as long as the server accepts no further one.
+    /// Starts a call. Returns `None` while the server accepts no further stream.
     pub fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Result<Option<ClientCall>, CallError> {
         match self.sender.poll_ready(&mut context()) {
             Poll::Pending => return Ok(None),
@@ -137,8 +137,8 @@ impl Client {
         }
         let request = request.body(()).map_err(|error| CallError::new(Code::InvalidArgument, error))?;
         let (response, sender) = self.sender.send_request(request, false).map_err(CallError::lost)?;
-        let (head, arrived) = (HeaderMap::new(), BytesMut::new());
-        Ok(Some(ClientCall { sender, response: Some(response), head, body: None, arrived, end: None }))
+        let (head, buffer) = (HeaderMap::new(), BytesMut::new());
+        Ok(Some(ClientCall { sender, response: Some(response), head, body: None, buffer, end: None }))
     }
 }
 
@@ -146,17 +146,17 @@ impl Client {
 pub struct ClientCall {
     pub(crate) sender: SendStream<Bytes>,
     response: Option<ResponseFuture>,
-    /// The headers before the reply. Without a reply, they have the result.
+    /// The response headers. In a trailers-only response they carry the status.
     head: HeaderMap,
     body: Option<RecvStream>,
-    /// The beginning of a message.
-    pub(crate) arrived: BytesMut,
+    /// Received bytes that are not decoded yet.
+    pub(crate) buffer: BytesMut,
     /// The result, once the call has ended.
     end: Option<Result<(), CallError>>,
 }
 
 impl ClientCall {
-    /// Sends a message. One that cannot be sent any more belongs to a call that has ended, as its result tells.
+    /// Sends a message. Sending fails only after the call has ended, and the call's result reports that.
     pub fn send(&mut self, message: &impl Message) {
         let message = message.encode_to_vec();
         self.send_bytes([&grpc::prefix(&message)[..], &message].concat());
@@ -188,13 +188,13 @@ impl ClientCall {
     }
 
     fn take_message(&mut self) -> Result<Option<BytesMut>, CallError> {
-        let length = grpc::message_length(&self.arrived, REPLY_MAX);
+        let length = grpc::message_length(&self.buffer, REPLY_MAX);
         let length = length.map_err(|error| CallError::new(error.code, error.text))?;
-        let Some(length) = length.filter(|length| *length <= self.arrived.len()) else { return Ok(None) };
-        if grpc::is_compressed(&self.arrived) {
+        let Some(length) = length.filter(|length| *length <= self.buffer.len()) else { return Ok(None) };
+        if grpc::is_compressed(&self.buffer) {
             return Err(CallError::new(COMPRESSED.code, COMPRESSED.text));
         }
-        let mut message = self.arrived.split_to(length);
+        let mut message = self.buffer.split_to(length);
         message.advance(PREFIX);
         Ok(Some(message))
     }
@@ -218,7 +218,7 @@ impl ClientCall {
             Some(Ok(data)) => {
                 // An error means that the call has ended, which the next poll reports.
                 let _ = body.flow_control().release_capacity(data.len());
-                self.arrived.extend_from_slice(&data);
+                self.buffer.extend_from_slice(&data);
             }
             Some(Err(error)) => self.end = Some(Err(CallError::lost(error))),
             None => {
@@ -233,7 +233,7 @@ impl ClientCall {
     }
 }
 
-/// The result of a call by its last headers.
+/// The result of a call, from its trailers.
 fn result(headers: &HeaderMap) -> Result<(), CallError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     let code = text("grpc-status").and_then(|code| code.parse().ok());
@@ -246,7 +246,7 @@ fn result(headers: &HeaderMap) -> Result<(), CallError> {
     }
 }
 
-/// The text of an error. One that is not encoded correctly is shown as it is.
+/// Decodes `grpc-message`. Text with an invalid encoding is returned unchanged.
 fn decoded(text: &str) -> String {
     grpc::percent_decoded(text).map_or(text.to_owned(), |bytes| String::from_utf8_lossy(&bytes).into_owned())
 }

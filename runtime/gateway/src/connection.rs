@@ -1,8 +1,9 @@
-//! A connection of a client. Its first bytes tell whether it speaks HTTP/2 or HTTP/1.1.
+//! A connection of a client. Its first bytes determine whether it speaks HTTP/2 or HTTP/1.1.
 
 use crate::{
     browsers::Names,
-    http1, http2,
+    http1::Http1Connection,
+    http2::Http2Connection,
     transport::{Closed, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
@@ -18,24 +19,24 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     Full,
-    /// It is above the limit on connections. Other requests are refused as overloaded.
+    /// The connection is above the connection limit. Other requests are refused as overloaded.
     Surplus,
-    /// Its address is only for monitoring. Other requests are forbidden.
+    /// The connection uses the monitoring address. Other requests are forbidden.
     Monitoring,
 }
 
 /// A connection whose first bytes choose its protocol.
 pub(crate) struct Connection {
     pub scope: Scope,
-    /// Its address and user, and the program that its last request has named.
+    /// The client's address and user, and the user agent of its last request.
     pub caller: Caller,
     /// Bytes in its buffers after the last turn.
     pub memory: usize,
-    /// When it was first looked at.
-    since: Option<Time>,
+    /// Time of the first [`Connection::advance`].
+    opened_at: Option<Time>,
     names: Rc<Names>,
     /// Received bytes until the protocol is known.
-    first: BytesMut,
+    first_bytes: BytesMut,
     has_ended: bool,
     protocol: Option<Box<dyn Protocol>>,
 }
@@ -46,9 +47,9 @@ impl Connection {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
             memory: 0,
-            since: None,
+            opened_at: None,
             names,
-            first: BytesMut::new(),
+            first_bytes: BytesMut::new(),
             has_ended: false,
             protocol: None,
         }
@@ -59,7 +60,7 @@ impl Connection {
         self.protocol.as_deref()
     }
 
-    /// As [`Connection::protocol`], to change its state.
+    /// The mutable form of [`Connection::protocol`].
     pub fn protocol_mut(&mut self) -> Option<&mut (dyn Protocol + 'static)> {
         self.protocol.as_deref_mut()
     }
@@ -68,11 +69,11 @@ impl Connection {
     pub fn receive(&mut self, bytes: &[u8]) {
         match &mut self.protocol {
             Some(protocol) => protocol.receive(bytes),
-            None => self.first.extend_from_slice(bytes),
+            None => self.first_bytes.extend_from_slice(bytes),
         }
     }
 
-    /// The client sends nothing more.
+    /// The client has closed its sending direction.
     pub fn end_of_input(&mut self) {
         self.has_ended = true;
         if let Some(protocol) = &mut self.protocol {
@@ -80,11 +81,11 @@ impl Connection {
         }
     }
 
-    /// Does everything that can be done now.
+    /// Makes all possible progress without blocking.
     pub fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
-        let since = *self.since.get_or_insert(now);
+        let opened_at = *self.opened_at.get_or_insert(now);
         if self.protocol.is_none() {
-            self.protocol = self.choose(since);
+            self.protocol = self.detect_protocol(opened_at);
         }
         match &mut self.protocol {
             Some(protocol) => protocol.advance(now, events),
@@ -93,29 +94,29 @@ impl Connection {
         }
     }
 
-    /// The protocol that the first bytes belong to, if there are enough.
-    fn choose(&mut self, since: Time) -> Option<Box<dyn Protocol>> {
+    /// Detects the protocol, once enough bytes have arrived.
+    fn detect_protocol(&mut self, opened_at: Time) -> Option<Box<dyn Protocol>> {
         // The buffers of `h2` are large, so a client that stops within the preface gets none.
-        if self.first.len() < PREFACE.len() && PREFACE.starts_with(&self.first) {
+        if self.first_bytes.len() < PREFACE.len() && PREFACE.starts_with(&self.first_bytes) {
             return None;
         }
-        let mut protocol: Box<dyn Protocol> = if self.first.starts_with(HTTP2) {
-            Box::new(http2::Connection::new(since, self.names.clone()))
+        let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2) {
+            Box::new(Http2Connection::new(opened_at, self.names.clone()))
         } else {
-            Box::new(http1::Connection::new(since, self.names.clone()))
+            Box::new(Http1Connection::new(opened_at, self.names.clone()))
         };
-        protocol.receive(&std::mem::take(&mut self.first));
+        protocol.receive(&std::mem::take(&mut self.first_bytes));
         if self.has_ended {
             protocol.end_of_input();
         }
         Some(protocol)
     }
 
-    /// When to close the connection if the client does nothing more.
+    /// When the connection times out if the client stays inactive.
     pub fn deadline(&self) -> Option<Time> {
         match &self.protocol {
             Some(protocol) => protocol.deadline(),
-            None => self.since.map(|since| since + RECEIVE_TIMEOUT),
+            None => self.opened_at.map(|opened_at| opened_at + RECEIVE_TIMEOUT),
         }
     }
 }

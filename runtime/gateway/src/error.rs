@@ -95,8 +95,8 @@ pub(crate) const SNAPSHOT_REPLACED: Error =
 pub(crate) const UNEXPECTED: Error = Error::new(Code::Internal, "the store's answer does not fit the request");
 
 impl From<ExecutionError> for Error {
-    fn from(problem: ExecutionError) -> Self {
-        match problem {
+    fn from(error: ExecutionError) -> Self {
+        match error {
             ExecutionError::DuplicateKey(_) => DUPLICATE_KEY,
             ExecutionError::KeyNotFound(_) => KEY_NOT_FOUND,
             ExecutionError::LeaseNotFound(_) => LEASE_NOT_FOUND,
@@ -105,7 +105,7 @@ impl From<ExecutionError> for Error {
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
             ExecutionError::TooLarge => TOO_LARGE,
             ExecutionError::Malformed | ExecutionError::NotANumber(_) | ExecutionError::Overflow(_) => {
-                Error::with(Code::Internal, problem.to_string())
+                Error::with(Code::Internal, error.to_string())
             }
         }
     }

@@ -1,4 +1,4 @@
-//! One request that is no gRPC, and its response. HTTP/1.1 and HTTP/2 share this, so both give the same answers.
+//! One request other than gRPC, and its response. HTTP/1.1 and HTTP/2 share this, so both give the same answers.
 //!
 //! A request to the JSON gateway becomes a call. The driver answers all others.
 
@@ -22,7 +22,7 @@ pub(crate) const BODY_MAX: usize = 3 << 20;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
 
-/// The response to one request, as far as it exists and the transport has not taken it.
+/// The buffered part of the response to one request.
 #[derive(Default)]
 pub(crate) struct Exchange {
     /// The status and the headers.
@@ -32,9 +32,9 @@ pub(crate) struct Exchange {
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
     pub is_complete: bool,
-    /// The length of the body, if it is known from the beginning. Streams have none, so that each line is a chunk.
+    /// The length of the body, if it is known in advance. Streams have none, so that each line is a chunk.
     pub length: Option<usize>,
-    /// The method that is being called, with the reply of a method that has only one.
+    /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,
 }
 
@@ -47,7 +47,7 @@ impl Exchange {
         match decode(method, &request, names) {
             Ok((method, messages)) => {
                 self.call = Some((method, Bytes::new()));
-                // The gateway of etcd passes on headers that begin so.
+                // The gateway of etcd forwards headers with this prefix as gRPC metadata.
                 let needs_leader =
                     request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
                 let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
@@ -65,7 +65,7 @@ impl Exchange {
     }
 
     /// Bytes of the response that wait for the transport.
-    pub fn held(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.parts.iter().map(|(part, _)| part.len()).sum()
     }
 
@@ -94,11 +94,11 @@ impl Exchange {
     /// Takes a message of the call's reply.
     pub fn send(&mut self, message: Bytes) {
         let Some((method, reply)) = &mut self.call else { return };
-        if !method.has_lines {
+        if !method.is_server_streaming {
             *reply = message;
             return;
         }
-        // Clients take each chunk of the body for one message, so it has a whole line.
+        // Clients parse each chunk of the body as one message, so a chunk holds a whole line.
         let (mut line, length) = (b"{\"result\":".to_vec(), message.len());
         method.encode(message, &mut line);
         line.extend_from_slice(b"}\n");
@@ -114,7 +114,7 @@ impl Exchange {
             result => result,
         };
         match result {
-            Ok(()) if method.has_lines => {
+            Ok(()) if method.is_server_streaming => {
                 self.begin(response(StatusCode::OK, Bytes::new()).map(drop));
                 self.is_complete = true;
             }
@@ -123,7 +123,9 @@ impl Exchange {
                 method.encode(reply, &mut text);
                 self.respond(response(StatusCode::OK, text));
             }
-            Err(error) if method.has_lines => self.respond(response(error.code.http_status(), last_line(&error))),
+            Err(error) if method.is_server_streaming => {
+                self.respond(response(error.code.http_status(), last_line(&error)))
+            }
             Err(error) => self.respond(refusal(error.code.http_status(), &error)),
         }
     }

@@ -1,4 +1,4 @@
-//! Joins connections, calls and services, and counts the memory that they hold.
+//! Joins connections, calls and services, and accounts for their memory.
 
 use crate::{
     browsers::Names,
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use iosdb_core::{
     Caller, ConnectionId, Input, Time,
-    client::{Ask, Outcome},
+    client::{ExecutionMode, Outcome},
     message::ClientResponse,
 };
 use std::{
@@ -32,7 +32,7 @@ const DECOMPRESSED_PER_TURN: usize = 4 << 20;
 /// Limits for all clients together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Calls that are served at the same time, running watches included. Further ones are refused.
+    /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
     pub calls: usize,
     /// Bytes of one reply. The driver bounds the sum: see [`Gateway::memory`].
     pub reply: usize,
@@ -44,7 +44,7 @@ impl Default for Limits {
     }
 }
 
-/// An HTTP request that is no call of etcd. The driver answers it by [`Gateway::respond_to`].
+/// An HTTP request outside the API of etcd. The driver answers it with [`Gateway::respond_to`].
 #[derive(Debug)]
 pub struct HttpRequest {
     pub id: HttpRequestId,
@@ -61,10 +61,10 @@ pub struct Gateway {
     limits: Limits,
     names: Rc<Names>,
     connections: BTreeMap<ConnectionId, Connection>,
-    /// Connections that may have something to do.
+    /// Connections that may have pending work.
     active: BTreeSet<ConnectionId>,
     unsent: BTreeSet<ConnectionId>,
-    /// Connections with compressed messages, and the one at which their rotation goes on.
+    /// Connections with compressed messages, and the next one in round-robin order.
     compressed: BTreeSet<ConnectionId>,
     decompress_next: ConnectionId,
     /// The sum of [`Connection::memory`].
@@ -85,7 +85,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// `scheme` is that of the members' URLs: `http` or `https`. `seed` spreads the retries of requests.
+    /// `scheme` is that of the members' URLs: `http` or `https`. `seed` seeds the jitter of retries.
     pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
         Self {
             limits,
@@ -176,12 +176,12 @@ impl Gateway {
         }
     }
 
-    /// Whether a connection takes more bytes. If not, it does so after its client has read an answer.
+    /// Whether a connection accepts more input. Backpressure ends when its client reads a response.
     pub fn takes_input(&self, connection: ConnectionId) -> bool {
         self.protocol(connection).is_none_or(Protocol::takes_input)
     }
 
-    /// The client sends nothing more. The gateway closes the connection when its last answer is complete.
+    /// The client has closed its sending direction. The gateway closes the connection after the last response.
     pub fn end_of_input(&mut self, connection: ConnectionId) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.end_of_input();
@@ -189,13 +189,12 @@ impl Gateway {
         }
     }
 
-    /// When to close a connection if its client does nothing more.
+    /// When a connection times out if its client stays inactive.
     pub fn deadline_of(&self, connection: ConnectionId) -> Option<Time> {
         self.connections.get(&connection).and_then(Connection::deadline)
     }
 
-    /// Takes note that the deadline of a connection has passed. Returns whether it got another one, so that its client
-    /// can close it in good order.
+    /// Handles the timeout of a connection. Returns whether the client gets a grace period to close it.
     pub fn retire(&mut self, now: Time, connection: ConnectionId) -> bool {
         let is_retiring = self.protocol_mut(connection).is_some_and(|protocol| protocol.retire(now));
         if is_retiring {
@@ -212,12 +211,12 @@ impl Gateway {
         self.connections.get_mut(&connection)?.protocol_mut()
     }
 
-    /// Whether any of its calls or requests is being served.
+    /// Whether a connection has a call or request in flight.
     pub fn is_busy(&self, connection: ConnectionId) -> bool {
         self.busy.contains_key(&connection)
     }
 
-    /// Whether any of its calls is being served.
+    /// Whether a connection has a call in flight.
     pub fn has_call(&self, connection: ConnectionId) -> bool {
         self.call_of.range(StreamId::all_of(connection)).next().is_some()
     }
@@ -232,18 +231,18 @@ impl Gateway {
         self.calls.watches()
     }
 
-    /// Number of responses to requests that are no gRPC, by status.
+    /// Number of responses other than gRPC, by HTTP status.
     pub fn responses(&self) -> &BTreeMap<u16, u64> {
         &self.responses
     }
 
-    /// Number of calls that were refused as too many, by the gateway or by an overloaded cluster.
+    /// Number of calls refused for overload, by the gateway or by the cluster.
     pub fn refused_calls(&self) -> u64 {
         self.refused_calls
     }
 
-    /// Bytes of incomplete messages, unread replies, and everything that waits inside calls. The driver bounds them: it
-    /// closes connections.
+    /// Bytes of incomplete messages, unread replies, and the buffers of calls. The driver enforces the limit by closing
+    /// connections.
     pub fn memory(&self) -> usize {
         self.memory + self.calls.memory()
     }
@@ -267,7 +266,7 @@ impl Gateway {
         match id.0 {
             HttpOrigin::ReadinessCheck(check) => self.calls.readiness_checked(check, response.status().is_success()),
             HttpOrigin::Client(stream) if self.unanswered.remove(&stream) => {
-                self.leave(stream.connection);
+                self.decrement_busy(stream.connection);
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
                     protocol.respond(stream.number, response);
                     self.active.insert(stream.connection);
@@ -279,14 +278,21 @@ impl Gateway {
 
     /// Executes a request of the service that the driver needs for its answer to `id`. Its outcome is among
     /// [`Gateway::take_outcomes`] after a later turn, at `deadline` at the latest.
-    pub fn execute(&mut self, now: Time, id: HttpRequestId, ask: Ask, payload: Bytes, deadline: Time) {
+    pub fn execute(
+        &mut self,
+        now: Time,
+        id: HttpRequestId,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+        deadline: Time,
+    ) {
         let caller = match id.0 {
             HttpOrigin::Client(stream) => {
                 self.connections.get(&stream.connection).map(|open| open.caller.clone()).unwrap_or_default()
             }
             HttpOrigin::ReadinessCheck(_) => Caller::ANONYMOUS,
         };
-        self.calls.execute(now, id, StoreRequest { ask, caller, payload, deadline, is_urgent: false });
+        self.calls.execute(now, id, StoreRequest { execution_mode, caller, payload, deadline, is_urgent: false });
     }
 
     /// The outcomes of [`Gateway::execute`].
@@ -299,7 +305,7 @@ impl Gateway {
         std::mem::take(&mut self.unsent)
     }
 
-    /// Bytes to send. There may be more in the next turn if they are many.
+    /// Bytes to send. If the output buffer was full, more may follow in the next turn.
     pub fn take_output(&mut self, connection: ConnectionId) -> Bytes {
         let output = self.protocol_mut(connection).map_or(Bytes::new(), Protocol::take_output);
         if output.len() >= OUTPUT_MAX {
@@ -315,7 +321,7 @@ impl Gateway {
 
     // ---- The cluster.
 
-    /// Whether [`Gateway::turn`] has something to do now.
+    /// Whether [`Gateway::turn`] has pending work.
     pub fn is_active(&self) -> bool {
         !self.active.is_empty() || !self.compressed.is_empty() || self.calls.is_ready()
     }
@@ -341,7 +347,7 @@ impl Gateway {
         self.calls.node_closed(now, connection);
     }
 
-    /// Does everything that can be done now.
+    /// Makes all possible progress on all connections and calls.
     pub fn turn(&mut self, now: Time, member: MemberStatus) {
         self.calls.update(now, member);
         self.turn_without_member(now);
@@ -364,7 +370,7 @@ impl Gateway {
         }
     }
 
-    /// Delivers compressed messages of the connections in rotation, until `budget` is used up.
+    /// Delivers compressed messages, round-robin over the connections, until `budget` is used up.
     fn decompress(&mut self, budget: &mut usize) {
         while *budget > 0
             && let Some(number) = self.compressed.range(self.decompress_next..).chain(&self.compressed).next().copied()
@@ -399,7 +405,7 @@ impl Gateway {
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
             self.compressed.insert(number);
         }
-        let memory = connection.protocol().map_or(0, Protocol::held);
+        let memory = connection.protocol().map_or(0, Protocol::buffered_bytes);
         self.memory = self.memory - std::mem::replace(&mut connection.memory, memory) + memory;
         self.unsent.insert(number);
         for event in events {
@@ -426,15 +432,15 @@ impl Gateway {
 
     fn cancel(&mut self, stream: StreamId) {
         if let Some(call) = self.call_of.get(&stream).copied() {
-            self.forget(call);
+            self.detach(call);
             self.calls.cancel(call);
         } else if self.unanswered.remove(&stream) {
-            self.leave(stream.connection);
+            self.decrement_busy(stream.connection);
         }
     }
 
     /// Counts the end of a call or request of a connection.
-    fn leave(&mut self, connection: ConnectionId) {
+    fn decrement_busy(&mut self, connection: ConnectionId) {
         if let Some(count) = self.busy.get_mut(&connection) {
             *count -= 1;
             if *count == 0 {
@@ -518,7 +524,7 @@ impl Gateway {
                     }
                 }
                 CallOutput::End(call, result) => {
-                    if let Some(stream) = self.forget(call) {
+                    if let Some(stream) = self.detach(call) {
                         self.finish(stream, result);
                     }
                 }
@@ -536,10 +542,10 @@ impl Gateway {
     }
 
     /// Detaches a call from its stream.
-    fn forget(&mut self, call: CallId) -> Option<StreamId> {
+    fn detach(&mut self, call: CallId) -> Option<StreamId> {
         let stream = self.stream_of.remove(&call)?;
         self.call_of.remove(&stream);
-        self.leave(stream.connection);
+        self.decrement_busy(stream.connection);
         Some(stream)
     }
 }

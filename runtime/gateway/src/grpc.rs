@@ -13,32 +13,31 @@ pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX] {
     [0, a, b, c, d]
 }
 
-/// The length of the message that begins here, with its prefix, if that has arrived. `most` is the longest accepted
-/// message.
-pub(crate) fn message_length(data: &[u8], most: usize) -> Result<Option<usize>, Error> {
+/// The length of the first message in `data` with its prefix, once the prefix has arrived. `limit` is the size limit.
+pub(crate) fn message_length(data: &[u8], limit: usize) -> Result<Option<usize>, Error> {
     let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
     match flag {
         2.. => Err(error::BAD_MESSAGE),
-        _ if length > most => Err(Error::too_long(length, most)),
+        _ if length > limit => Err(Error::too_long(length, limit)),
         _ => Ok(Some(PREFIX + length)),
     }
 }
 
-/// Whether the message that begins here is compressed.
+/// Whether the first message in `data` is compressed.
 pub(crate) fn is_compressed(data: &[u8]) -> bool {
     data.first() == Some(&1)
 }
 
-/// Decompresses a message into `plain`. It stops after `most` bytes, whatever the message claims.
-pub(crate) fn gunzip(message: &[u8], most: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
-    let mut decoder = GzDecoder::new(message).take(most as u64 + 1);
+/// Decompresses a message into `plain`. It stops after `limit` bytes, whatever the message claims.
+pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
+    let mut decoder = GzDecoder::new(message).take(limit as u64 + 1);
     match decoder.read_to_end(plain) {
-        // A second member of gzip would be lost.
-        Ok(length) if length <= most && !decoder.get_ref().get_ref().is_empty() => Err(error::BAD_MESSAGE),
-        Ok(length) if length <= most => Ok(()),
+        // Trailing data, such as a second gzip member, would be lost.
+        Ok(length) if length <= limit && !decoder.get_ref().get_ref().is_empty() => Err(error::BAD_MESSAGE),
+        Ok(length) if length <= limit => Ok(()),
         Ok(_) => {
-            let text = format!("grpc: received message after decompression larger than max {most}");
+            let text = format!("grpc: received message after decompression larger than max {limit}");
             Err(Error::with(Code::ResourceExhausted, text))
         }
         Err(why) => Err(Error::with(Code::Internal, format!("grpc: failed to decompress the received message: {why}"))),
@@ -78,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percent_encoding_is_undone_or_refused() {
+    fn percent_decoding_round_trips_and_rejects_invalid_input() {
         assert_eq!(percent_decoded("a%2Fb%c3%a9+%ff%00").as_deref(), Some(&b"a/b\xc3\xa9+\xff\0"[..]));
         assert_eq!(percent_encoded("100 % é\n"), "100 %25 %C3%A9%0A");
         for bad in ["%", "%2", "%g0"] {

@@ -40,7 +40,7 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 
 /// The request that is being served, and its response.
 #[derive(Default)]
-struct Current {
+struct CurrentRequest {
     /// Number of requests so far.
     number: u32,
     /// The body of a request that is still arriving.
@@ -48,7 +48,7 @@ struct Current {
     /// A complete request that waits to be served.
     request: Option<Request<Bytes>>,
     exchange: Exchange,
-    /// The status of the response, until an event tells it.
+    /// The status of the response, until it is reported as an event.
     status: Option<StatusCode>,
     /// Length of the messages that were sent since the last event.
     taken: usize,
@@ -56,10 +56,10 @@ struct Current {
 }
 
 /// Receives the requests of a connection from `hyper`.
-struct Handler(Rc<RefCell<Current>>);
+struct Handler(Rc<RefCell<CurrentRequest>>);
 
 impl Service<Request<Incoming>> for Handler {
-    type Response = Response<Parts>;
+    type Response = Response<ResponseBody>;
     type Error = hyper::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>>>>;
 
@@ -68,10 +68,10 @@ impl Service<Request<Incoming>> for Handler {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
-            *current.borrow_mut() = Current { number, status, ..Current::default() };
-            let is_whole = collect(body, &current).await?;
+            *current.borrow_mut() = CurrentRequest { number, status, ..CurrentRequest::default() };
+            let is_within_limit = collect(body, &current).await?;
             let body = std::mem::take(&mut current.borrow_mut().body).into();
-            if is_whole {
+            if is_within_limit {
                 let mut current = current.borrow_mut();
                 (current.request, current.is_serving) = (Some(Request::from_parts(head, body)), true);
             } else {
@@ -81,13 +81,13 @@ impl Service<Request<Incoming>> for Handler {
                 |_: &mut Context<'_>| current.borrow_mut().exchange.head.take().map_or(Poll::Pending, Poll::Ready);
             let response = poll_fn(respond).await;
             current.borrow_mut().status = Some(response.status());
-            Ok(response.map(|()| Parts(current)))
+            Ok(response.map(|()| ResponseBody(current)))
         })
     }
 }
 
 /// Reads the body of the current request. Returns whether that is the whole body: it may be too large.
-async fn collect(body: Incoming, current: &RefCell<Current>) -> Result<bool, hyper::Error> {
+async fn collect(body: Incoming, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
     let mut body = pin!(body);
     if body.size_hint().lower() > BODY_MAX as u64 {
         return Ok(false);
@@ -103,10 +103,10 @@ async fn collect(body: Incoming, current: &RefCell<Current>) -> Result<bool, hyp
     Ok(true)
 }
 
-/// The body of a response, in the parts that are there.
-struct Parts(Rc<RefCell<Current>>);
+/// The streamed body of a response.
+struct ResponseBody(Rc<RefCell<CurrentRequest>>);
 
-impl Body for Parts {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -129,49 +129,49 @@ impl Body for Parts {
 
     fn size_hint(&self) -> SizeHint {
         let exchange = &self.0.borrow().exchange;
-        exchange.length.map_or(SizeHint::default(), |_| SizeHint::with_exact(exchange.held() as u64))
+        exchange.length.map_or(SizeHint::default(), |_| SizeHint::with_exact(exchange.buffered_bytes() as u64))
     }
 }
 
-impl Drop for Parts {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.0.borrow_mut().is_serving = false;
     }
 }
 
-/// Tells that `hyper` wants to be polled again at once.
+/// A waker that records whether `hyper` must be polled again.
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum RequestPhase {
     Receiving,
     Serving,
     Idle,
 }
 
-pub(crate) struct Connection {
+pub(crate) struct Http1Connection {
     pipe: Pipe,
     http: http1::Connection<Pipe, Handler>,
-    current: Rc<RefCell<Current>>,
-    woken: Arc<Woken>,
+    current: Rc<RefCell<CurrentRequest>>,
+    woken: Arc<WakeFlag>,
     names: Rc<Names>,
-    stage: Stage,
+    phase: RequestPhase,
     since: Time,
     /// A request has begun to arrive.
     has_begun: bool,
-    is_over: bool,
+    is_closed: bool,
 }
 
-impl Connection {
+impl Http1Connection {
     pub fn new(since: Time, names: Rc<Names>) -> Self {
-        let (pipe, current) = (Pipe::default(), Rc::<RefCell<Current>>::default());
+        let (pipe, current) = (Pipe::default(), Rc::<RefCell<CurrentRequest>>::default());
         let http = http1::Builder::new()
             .half_close(true)
             .title_case_headers(true)
@@ -184,15 +184,15 @@ impl Connection {
             current,
             woken: Arc::default(),
             names,
-            stage: Stage::Receiving,
+            phase: RequestPhase::Receiving,
             since,
             has_begun: true,
-            is_over: false,
+            is_closed: false,
         }
     }
 
     fn serve(&mut self, request: Request<Bytes>, events: &mut Vec<Event>) {
-        let Current { number, exchange, .. } = &mut *self.current.borrow_mut();
+        let CurrentRequest { number, exchange, .. } = &mut *self.current.borrow_mut();
         if request.version() == Version::HTTP_11 && request.headers().get_all(HOST).iter().count() != 1 {
             let mut response = refusal(StatusCode::BAD_REQUEST, &error::NO_HOST);
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -208,7 +208,7 @@ impl Connection {
     }
 }
 
-impl Protocol for Connection {
+impl Protocol for Http1Connection {
     fn receive(&mut self, bytes: &[u8]) {
         self.pipe.receive(|input| input.extend_from_slice(bytes));
         self.has_begun = true;
@@ -219,21 +219,21 @@ impl Protocol for Connection {
     }
 
     fn deadline(&self) -> Option<Time> {
-        match self.stage {
-            Stage::Receiving => Some(self.since + RECEIVE_TIMEOUT),
-            Stage::Idle => Some(self.since + IDLE_TIMEOUT),
-            Stage::Serving => None,
+        match self.phase {
+            RequestPhase::Receiving => Some(self.since + RECEIVE_TIMEOUT),
+            RequestPhase::Idle => Some(self.since + IDLE_TIMEOUT),
+            RequestPhase::Serving => None,
         }
     }
 
-    fn held(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         let current = self.current.borrow();
         let request = current.request.as_ref().map_or(0, |request| request.body().len());
-        self.pipe.unread() + current.body.len() + request + current.exchange.held()
+        self.pipe.unread() + current.body.len() + request + current.exchange.buffered_bytes()
     }
 
     fn stop(&mut self) {
-        if !self.is_over {
+        if !self.is_closed {
             Pin::new(&mut self.http).graceful_shutdown();
         }
     }
@@ -257,7 +257,7 @@ impl Protocol for Connection {
     }
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
-        if self.is_over {
+        if self.is_closed {
             return Ok(());
         }
         let waker = Waker::from(self.woken.clone());
@@ -272,11 +272,11 @@ impl Protocol for Connection {
                 events.push(Event::Taken { stream, bytes: taken });
             }
             if let Poll::Ready(result) = polled {
-                self.is_over = true;
+                self.is_closed = true;
                 return Err(result.map_or_else(|error| error.to_string(), |()| "it was the last answer".to_owned()));
             }
             if let Some(request) = request {
-                (self.stage, self.since, self.has_begun) = (Stage::Serving, now, false);
+                (self.phase, self.since, self.has_begun) = (RequestPhase::Serving, now, false);
                 self.serve(request, events);
             } else if !self.woken.0.swap(false, Ordering::Relaxed) {
                 break;
@@ -284,16 +284,16 @@ impl Protocol for Connection {
         }
         if self.pipe.has_ended() && self.current.borrow().exchange.has_call() {
             // Watches and locks would wait for ever.
-            self.is_over = true;
+            self.is_closed = true;
             return Err("closed by the client".to_owned());
         }
-        let stage = match self.current.borrow().is_serving {
-            true => Stage::Serving,
-            false if self.has_begun => Stage::Receiving,
-            false => Stage::Idle,
+        let phase = match self.current.borrow().is_serving {
+            true => RequestPhase::Serving,
+            false if self.has_begun => RequestPhase::Receiving,
+            false => RequestPhase::Idle,
         };
-        if stage != self.stage {
-            (self.stage, self.since) = (stage, now);
+        if phase != self.phase {
+            (self.phase, self.since) = (phase, now);
         }
         Ok(())
     }

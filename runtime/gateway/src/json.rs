@@ -15,19 +15,19 @@ use serde_json::{Deserializer, Serializer};
 use std::{collections::BTreeMap, sync::LazyLock};
 
 const DEFINITIONS: &[u8] = include_bytes!("messages/definitions.bin");
-/// Where old versions of etcd have the same methods.
+/// The path prefixes of the same methods in old versions of etcd.
 const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
-const READING: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
-const WRITING: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
+const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
+const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
 /// A method that can be called by JSON.
 #[derive(Debug)]
 pub(crate) struct Method {
     /// The path of its requests over gRPC.
     pub path: String,
-    /// The answer is a line for each message.
-    pub has_lines: bool,
-    takes_many: bool,
+    /// The method is server-streaming: the response has one line for each message.
+    pub is_server_streaming: bool,
+    is_client_streaming: bool,
     request: MessageDescriptor,
     reply: MessageDescriptor,
 }
@@ -63,8 +63,8 @@ impl Method {
     fn of(method: &MethodDescriptor) -> Self {
         Self {
             path: format!("/{}/{}", method.parent_service().full_name(), method.name()),
-            has_lines: method.is_server_streaming(),
-            takes_many: method.is_client_streaming(),
+            is_server_streaming: method.is_server_streaming(),
+            is_client_streaming: method.is_client_streaming(),
             request: method.input(),
             reply: method.output(),
         }
@@ -73,12 +73,13 @@ impl Method {
     /// The messages in the body of a request. An empty body is an empty message, unless the method takes many.
     pub fn decode(&self, body: &[u8]) -> Result<Vec<Bytes>, Error> {
         let (mut messages, mut reader) = (Vec::new(), Deserializer::from_slice(body));
-        while reader.end().is_err() && (self.takes_many || messages.is_empty()) {
-            let message = DynamicMessage::deserialize_with_options(self.request.clone(), &mut reader, &READING);
+        while reader.end().is_err() && (self.is_client_streaming || messages.is_empty()) {
+            let message =
+                DynamicMessage::deserialize_with_options(self.request.clone(), &mut reader, &DESERIALIZE_OPTIONS);
             let message = message.map_err(|invalid| Error::with(Code::InvalidArgument, invalid.to_string()))?;
             messages.push(message.encode_to_vec().into());
         }
-        if messages.is_empty() && !self.takes_many {
+        if messages.is_empty() && !self.is_client_streaming {
             messages.push(Bytes::new());
         }
         Ok(messages)
@@ -87,6 +88,8 @@ impl Method {
     /// Appends a reply as JSON.
     pub fn encode(&self, reply: Bytes, text: &mut Vec<u8>) {
         let reply = DynamicMessage::decode(self.reply.clone(), reply).expect("it was encoded by this member");
-        reply.serialize_with_options(&mut Serializer::new(text), &WRITING).expect("a vector takes everything");
+        reply
+            .serialize_with_options(&mut Serializer::new(text), &SERIALIZE_OPTIONS)
+            .expect("a vector takes everything");
     }
 }

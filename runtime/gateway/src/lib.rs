@@ -28,13 +28,13 @@
 //! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, messages of the client, replies,
 //!   and an error at its end. Nothing in this layer depends on the transport.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
-//!   ([`services`]). Revisions, transactions, leases and watches are the store's business.
+//!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.
 //!
 //! Futures are only a way to write state machines here. The gateway polls a call when something has arrived for it,
 //! with a waker that does nothing.
 //!
-//! [`client`] is the other side, with which `ios import --etcd` reads from a server of etcd.
+//! [`client`] is the client side, with which `ios import --etcd` reads from a server of etcd.
 
 pub mod messages;
 mod authority;

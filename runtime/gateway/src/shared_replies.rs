@@ -14,10 +14,10 @@ use std::{
 
 /// Shorter replies fit into the first window of HTTP/2's flow control, so they rarely wait.
 const SHARED_MIN: usize = 64 << 10;
-/// Different replies that are remembered.
-const REMEMBERED_MAX: usize = 64;
-/// Bytes that select the only reply which is compared in full. They hold the first key and its revisions.
-const BEGINNING: usize = 512;
+/// Maximum number of different replies in the cache.
+const CACHED_MAX: usize = 64;
+/// Length of the prefix that selects the one candidate for a full comparison. It holds the first key and its revisions.
+const PREFIX_LENGTH: usize = 512;
 /// The tag of field 1 in protocol buffers, which is the header in replies of etcd.
 const HEADER_TAG: u8 = 0x0a;
 
@@ -50,13 +50,14 @@ impl SharedReplies {
     }
 
     fn find(&self, body: &[u8]) -> Option<Arc<Bytes>> {
-        let is_similar = |known: &Arc<Bytes>| known.len() == body.len() && known[..BEGINNING] == body[..BEGINNING];
+        let is_similar =
+            |known: &Arc<Bytes>| known.len() == body.len() && known[..PREFIX_LENGTH] == body[..PREFIX_LENGTH];
         self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(|known| known[..] == *body)
     }
 
     fn remember(&mut self, body: Bytes) -> Arc<Bytes> {
         self.0.retain(|known| known.strong_count() > 0);
-        if self.0.len() == REMEMBERED_MAX {
+        if self.0.len() == CACHED_MAX {
             self.0.pop_front();
         }
         let body = Arc::new(body);
@@ -96,8 +97,8 @@ mod tests {
     #[test]
     fn cache_is_bounded_and_keeps_no_reply_alive() {
         let shared = &mut SharedReplies::default();
-        let unsent: Vec<_> = (0..2 * REMEMBERED_MAX as u8).map(|last| body(shared, 1, last)).collect();
-        assert_eq!(shared.0.len(), REMEMBERED_MAX);
+        let unsent: Vec<_> = (0..2 * CACHED_MAX as u8).map(|last| body(shared, 1, last)).collect();
+        assert_eq!(shared.0.len(), CACHED_MAX);
         drop(unsent);
         assert!(shared.0.iter().all(|known| known.upgrade().is_none()));
     }

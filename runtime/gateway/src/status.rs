@@ -1,4 +1,4 @@
-//! What the gateway knows of its member without a request.
+//! The member's state that the gateway can read without a request.
 
 use iosdb_core::{
     NodeId, Revision,
@@ -23,7 +23,7 @@ impl MemberStatus {
         self.status.view.round << 6 | u64::from(self.status.view.node.0)
     }
 
-    /// Whether it follows the log without a vote. It then forwards no requests to the leader.
+    /// Whether the member is a learner. A learner forwards no requests to the leader.
     pub(crate) fn is_learner(&self) -> bool {
         self.status.role == Role::Learner
     }

@@ -1,7 +1,7 @@
 //! The common part of all protocols that a connection may speak.
 //!
 //! A library reads from and writes to a [`Pipe`], a pair of buffers. After received bytes, after new replies, and when
-//! the socket has taken data, [`Protocol::advance`] polls the library until nothing moves.
+//! the socket has taken data, [`Protocol::advance`] polls the library until it makes no more progress.
 
 use crate::{error::Error, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
@@ -19,17 +19,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Largest message of a client, as in etcd: its requests have at most 1.5 MiB, and some room for their encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
-/// Received bytes that may wait because the library does not read on. `hyper` does so until a request is answered, and
-/// `h2` until the client has taken the answer to a ping.
+/// Maximum received bytes buffered while the library pauses reading. `hyper` pauses until a request is answered, and
+/// `h2` until the client has read the answer to a ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Bytes that may wait for the socket before a library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
 /// The buffer of a longer output is freed once that is sent, because the connection may never need it again.
-const OUTPUT_KEPT: usize = 32 << 10;
-/// How long a client may take for its handshake or for one request.
+const OUTPUT_RETAINED_MAX: usize = 32 << 10;
+/// The timeout for the handshake, and for receiving one request.
 pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
 
-/// Something that a client has done.
+/// An event on a client's connection.
 #[derive(Debug)]
 pub(crate) enum Event {
     Open {
@@ -43,12 +43,12 @@ pub(crate) enum Event {
         stream: u32,
         message: Bytes,
     },
-    /// A request that is no call, for the driver to answer.
+    /// An HTTP request that starts no call. The driver answers it.
     Request {
         stream: u32,
         request: Request<Bytes>,
     },
-    /// An answer has begun, with this status of HTTP.
+    /// A response has begun, with this HTTP status.
     Responded(StatusCode),
     /// The client sends no more messages in this call.
     End {
@@ -65,7 +65,7 @@ pub(crate) enum Event {
     },
 }
 
-/// The connection has ended, for this reason.
+/// The reason why a connection has ended.
 pub(crate) type Closed = String;
 
 /// The protocol of a connection as a state machine over bytes. Each call of a client has a stream of its own.
@@ -76,12 +76,12 @@ pub(crate) trait Protocol {
     /// The buffers between the connection and its library.
     fn pipe(&self) -> &Pipe;
 
-    /// Whether it takes more bytes before its client has read an answer.
+    /// Whether the connection accepts more input. Backpressure ends when the client reads a response.
     fn takes_input(&self) -> bool {
         self.pipe().unread() < INPUT_MAX
     }
 
-    /// The client sends nothing more.
+    /// The client has closed its sending direction.
     fn end_of_input(&mut self) {
         self.pipe().end();
     }
@@ -91,17 +91,17 @@ pub(crate) trait Protocol {
         self.pipe().take_output()
     }
 
-    /// When to close the connection if the client does nothing more.
+    /// When the connection times out if the client stays inactive.
     fn deadline(&self) -> Option<Time>;
 
     /// Bytes held for this connection.
-    fn held(&self) -> usize;
+    fn buffered_bytes(&self) -> usize;
 
-    /// Accepts no new calls, and tells the client.
+    /// Starts a graceful shutdown: refuses new calls, and notifies the client.
     fn stop(&mut self);
 
-    /// Does the same as [`Protocol::stop`] after the deadline has passed. Returns whether the client gets more time to
-    /// close the connection.
+    /// Starts a graceful shutdown after a timeout. Returns whether the client gets a grace period to close the
+    /// connection.
     fn retire(&mut self, _now: Time) -> bool {
         false
     }
@@ -123,7 +123,7 @@ pub(crate) trait Protocol {
     /// Delivers compressed messages until `budget`, in bytes, is used up.
     fn decompress(&mut self, _budget: &mut usize, _events: &mut Vec<Event>) {}
 
-    /// Does everything that can be done now.
+    /// Makes all possible progress without blocking.
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed>;
 }
 
@@ -134,7 +134,7 @@ struct Buffers {
     has_ended: bool,
 }
 
-/// The two buffers of a connection. Its library has one handle of them, and the protocol another.
+/// The input and output buffers of a connection, shared by the library and the protocol.
 #[derive(Clone, Default)]
 pub(crate) struct Pipe(Rc<RefCell<Buffers>>);
 
@@ -165,7 +165,7 @@ impl Pipe {
 
     pub fn take_output(&self) -> Bytes {
         let output = &mut self.0.borrow_mut().output;
-        if output.len() > OUTPUT_KEPT { std::mem::take(output).freeze() } else { output.split().freeze() }
+        if output.len() > OUTPUT_RETAINED_MAX { std::mem::take(output).freeze() } else { output.split().freeze() }
     }
 
     /// Gives received bytes to `take`, at most `room` of them. At the end of the input there are none.

@@ -1,4 +1,4 @@
-//! The committed messages are those that the definitions in `proto` give. So no build needs a compiler for them.
+//! Checks that the committed messages match the definitions in `proto`, so that builds need no protobuf compiler.
 
 use std::{fs, path::Path};
 

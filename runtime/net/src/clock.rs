@@ -65,14 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_readings_agree() {
+    fn readings_are_strictly_monotonic() {
         let mut clock = Clock::default();
         let readings: Vec<Time> = (0..10_000).flat_map(|_| [clock.now(), clock.tick()]).collect();
         assert!(readings.windows(2).all(|pair| pair[0] < pair[1]));
     }
 
     #[test]
-    fn waiting_ends_at_the_deadline_and_not_before_now() {
+    fn time_until_a_deadline_is_never_negative() {
         assert_eq!(until(Time(5), Time(12)), Duration::from_nanos(7));
         assert_eq!(until(Time(12), Time(5)), Duration::ZERO);
     }

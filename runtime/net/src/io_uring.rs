@@ -57,12 +57,12 @@ enum Ring {
     /// Not needed yet.
     Unused,
     Ready(Box<IoUring>),
-    Refused,
+    Unavailable,
 }
 
 impl IoBatch {
     /// A batch that does nothing with fewer than `min` transfers.
-    pub fn of(min: usize) -> Self {
+    pub fn with_min(min: usize) -> Self {
         Self { min, list: Vec::new(), results: Vec::new(), buffer: Vec::new() }
     }
 
@@ -73,12 +73,12 @@ impl IoBatch {
         if !self.begin(pieces.len()) {
             return;
         }
-        for (at, piece) in (0..).zip(pieces) {
+        for (index, piece) in (0..).zip(pieces) {
             self.results.push(None);
             if let Some((socket, piece)) = piece {
                 let length = u32::try_from(piece.len()).unwrap_or(u32::MAX);
                 let send = opcode::Send::new(Fd(socket.as_raw_fd()), piece.as_ptr(), length).flags(flags);
-                self.list.push(send.build().user_data(at));
+                self.list.push(send.build().user_data(index));
             }
         }
         // SAFETY: the pieces are borrowed for longer than this call.
@@ -86,8 +86,8 @@ impl IoBatch {
     }
 
     /// The number of bytes sent on the connection at this position of the batch; `None` if nothing was attempted.
-    pub fn sent(&self, at: usize) -> Option<io::Result<usize>> {
-        let result = (*self.results.get(at)?)?;
+    pub fn sent(&self, index: usize) -> Option<io::Result<usize>> {
+        let result = (*self.results.get(index)?)?;
         Some(usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)))
     }
 
@@ -98,12 +98,12 @@ impl IoBatch {
             return;
         }
         self.buffer.resize(self.buffer.len().max(sockets.len() * RECEIVE_MAX), 0);
-        for ((at, socket), buffer) in (0..).zip(sockets).zip(self.buffer.chunks_exact_mut(RECEIVE_MAX)) {
+        for ((index, socket), buffer) in (0..).zip(sockets).zip(self.buffer.chunks_exact_mut(RECEIVE_MAX)) {
             self.results.push(None);
             if let Some(socket) = socket {
                 let receive =
                     opcode::Recv::new(Fd(socket.as_raw_fd()), buffer.as_mut_ptr(), RECEIVE_MAX as u32).flags(flags);
-                self.list.push(receive.build().user_data(at));
+                self.list.push(receive.build().user_data(index));
             }
         }
         // SAFETY: each transfer has its own part of `buffer`, which is not used otherwise during this call.
@@ -111,8 +111,8 @@ impl IoBatch {
     }
 
     /// The data received on the connection at this position of the batch; `None` if nothing was attempted.
-    pub fn received(&self, at: usize) -> Option<BatchRead<'_>> {
-        Some(BatchRead { result: self.sent(at)?, buffer: &self.buffer[at * RECEIVE_MAX..][..RECEIVE_MAX] })
+    pub fn received(&self, index: usize) -> Option<BatchRead<'_>> {
+        Some(BatchRead { result: self.sent(index)?, buffer: &self.buffer[index * RECEIVE_MAX..][..RECEIVE_MAX] })
     }
 
     /// Clears the last results. Returns whether a batch of `count` transfers is worthwhile and io_uring may be
@@ -120,7 +120,7 @@ impl IoBatch {
     fn begin(&mut self, count: usize) -> bool {
         self.list.clear();
         self.results.clear();
-        count >= self.min && RING.try_with(|ring| ring.borrow().may_work()).unwrap_or(false)
+        count >= self.min && RING.try_with(|ring| ring.borrow().may_be_available()).unwrap_or(false)
     }
 
     /// Performs the listed transfers, if there are enough.
@@ -137,8 +137,8 @@ impl IoBatch {
 
 impl Ring {
     /// Whether io_uring may be available: the system has not refused it yet.
-    fn may_work(&self) -> bool {
-        !matches!(self, Ring::Refused)
+    fn may_be_available(&self) -> bool {
+        !matches!(self, Ring::Unavailable)
     }
 
     fn get(&mut self) -> Option<&mut IoUring> {
@@ -146,12 +146,12 @@ impl Ring {
             // With these flags the kernel completes transfers within our call, not at arbitrary times.
             match IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(BATCH_MAX as u32) {
                 Ok(ring) => *self = Ring::Ready(Box::new(ring)),
-                Err(error) => self.refuse(&error),
+                Err(error) => self.disable(&error),
             }
         }
         match self {
             Ring::Ready(ring) => Some(ring),
-            Ring::Unused | Ring::Refused => None,
+            Ring::Unused | Ring::Unavailable => None,
         }
     }
 
@@ -179,15 +179,15 @@ impl Ring {
                         pending,
                         "every submitted transfer is finished, because none waits for data"
                     );
-                    return self.refuse(&error);
+                    return self.disable(&error);
                 }
                 _ => {}
             }
         }
     }
 
-    fn refuse(&mut self, error: &io::Error) {
-        *self = Ring::Refused;
+    fn disable(&mut self, error: &io::Error) {
+        *self = Ring::Unavailable;
         tracing::info!(%error, "io_uring is not available: using one system call for each transfer");
     }
 }
@@ -204,39 +204,39 @@ mod tests {
 
     /// Whether the system refuses io_uring. Then no transfer is attempted.
     fn is_refused() -> bool {
-        RING.with_borrow(|ring| !ring.may_work())
+        RING.with_borrow(|ring| !ring.may_be_available())
     }
 
     #[test]
     fn a_batch_reports_the_result_of_every_transfer() {
         // The last pieces are longer than a receive buffer.
         const COUNT: usize = 150;
-        let mut batch = IoBatch::of(BATCH_MIN);
+        let mut batch = IoBatch::with_min(BATCH_MIN);
         let mut pairs: Vec<_> = (0..COUNT).map(|_| UnixStream::pair().unwrap()).collect();
-        let pieces: Vec<Vec<u8>> = (0..COUNT).map(|at| vec![at as u8; 1 + at * 9]).collect();
+        let pieces: Vec<Vec<u8>> = (0..COUNT).map(|index| vec![index as u8; 1 + index * 9]).collect();
         let (silent, broken) = (3, 5);
         pairs[broken].1 = UnixStream::pair().unwrap().0;
-        let sends = pairs.iter().zip(&pieces).enumerate().map(|(at, ((socket, _), piece))| {
+        let sends = pairs.iter().zip(&pieces).enumerate().map(|(index, ((socket, _), piece))| {
             socket.set_nonblocking(true).unwrap();
-            (at != silent).then_some((socket.as_fd(), &piece[..]))
+            (index != silent).then_some((socket.as_fd(), &piece[..]))
         });
         batch.send(sends);
-        for (at, piece) in pieces.iter().enumerate() {
-            match batch.sent(at) {
-                None => assert!(at == silent || is_refused()),
+        for (index, piece) in pieces.iter().enumerate() {
+            match batch.sent(index) {
+                None => assert!(index == silent || is_refused()),
                 Some(Ok(length)) => assert_eq!(length, piece.len()),
-                Some(Err(error)) => assert_eq!((at, error.kind()), (broken, io::ErrorKind::BrokenPipe)),
+                Some(Err(error)) => assert_eq!((index, error.kind()), (broken, io::ErrorKind::BrokenPipe)),
             }
         }
 
         batch.receive(pairs.iter().map(|(_, socket)| Some(socket.as_fd())));
-        for (at, piece) in pieces.iter().enumerate() {
-            let Some(BatchRead { result, buffer }) = batch.received(at) else { return assert!(is_refused()) };
+        for (index, piece) in pieces.iter().enumerate() {
+            let Some(BatchRead { result, buffer }) = batch.received(index) else { return assert!(is_refused()) };
             match result {
                 // The other end of the replaced socket is closed too.
-                Ok(0) => assert_eq!(at, broken),
-                Ok(length) => assert_eq!(buffer[..length], piece[..piece.len().min(RECEIVE_MAX)], "{at}"),
-                Err(error) => assert_eq!((at, error.kind()), (silent, io::ErrorKind::WouldBlock)),
+                Ok(0) => assert_eq!(index, broken),
+                Ok(length) => assert_eq!(buffer[..length], piece[..piece.len().min(RECEIVE_MAX)], "{index}"),
+                Err(error) => assert_eq!((index, error.kind()), (silent, io::ErrorKind::WouldBlock)),
             }
         }
         let mut rest = vec![0; pieces[COUNT - 1].len() - RECEIVE_MAX];
@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn a_batch_works_on_another_thread_and_small_batches_do_nothing() {
         let mut pairs: Vec<_> = (0..BATCH_MIN).map(|_| UnixStream::pair().unwrap()).collect();
-        let mut batch = IoBatch::of(BATCH_MIN);
+        let mut batch = IoBatch::with_min(BATCH_MIN);
         for round in 0..3 {
             pairs.iter_mut().for_each(|(here, _)| here.write_all(&[round]).unwrap());
             let receive = || {
@@ -265,10 +265,10 @@ mod tests {
     #[test]
     fn later_system_calls_of_the_thread_are_not_interrupted() {
         let mut pairs: Vec<_> = (0..BATCH_MIN).map(|_| UnixStream::pair().unwrap()).collect();
-        let mut batch = IoBatch::of(BATCH_MIN);
+        let mut batch = IoBatch::with_min(BATCH_MIN);
         batch.receive(pairs.iter().map(|(here, _)| Some(here.as_fd())));
         drop(batch);
-        // Only reads with a time limit report interruptions.
+        // Only reads with a timeout report interruptions.
         pairs[0].0.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
         assert_eq!(pairs[0].0.read(&mut [0; 8]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }

@@ -44,7 +44,7 @@ pub use log_limiter::LogLimiter;
 pub use pipe::{Pipe, PipeError};
 pub use read_buffer::ReadBuffer;
 pub use slab::{Slab, list_once};
-pub use stream::{PROGRESS_EVERY, Stream, StreamError};
+pub use stream::{PROGRESS_INTERVAL, Stream, StreamError};
 pub use timer::Timer;
 
 use std::{

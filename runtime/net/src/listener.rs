@@ -24,15 +24,15 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 /// Pause after the system refused to accept a connection, usually for lack of file descriptors.
-const PAUSE: Span = Span::millis(100);
+const ACCEPT_BACKOFF: Span = Span::millis(100);
 /// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
-const TURN_MAX: usize = 16;
+const ACCEPTS_PER_TURN: usize = 16;
 
 /// Why a socket cannot listen.
 #[derive(Debug)]
 pub enum ListenError {
-    /// A system call has failed. `kind` says who would connect there.
+    /// A system call has failed. `kind` names the expected clients.
     Socket { address: SocketAddr, kind: &'static str, error: io::Error },
     /// The address is not of the form `host:port`.
     Name { name: String, error: io::Error },
@@ -91,7 +91,7 @@ impl BoundSocket {
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
-    /// Who connects here, for log messages.
+    /// The kind of clients, for log messages.
     kind: &'static str,
     certificates: Option<Certificates>,
     /// When to accept next; `None` if no connection waits.
@@ -100,7 +100,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a socket to `name`, a `host:port`. `kind` says in messages who will connect there. Waits as long as the
+    /// Binds a socket to `name`, a `host:port`. `kind` names the expected clients in messages. Waits as long as the
     /// name cannot be resolved, or resolves to an address that this machine does not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
@@ -142,7 +142,7 @@ impl Listener {
         registry.register(&mut self.socket, token, Interest::READABLE)
     }
 
-    /// Takes note that the poll reported waiting connections. A pause that has begun continues.
+    /// Records that the poll reported waiting connections. A backoff in progress continues.
     pub fn ready(&mut self) {
         self.at = self.at.or(Some(Time::ZERO));
     }
@@ -155,7 +155,7 @@ impl Listener {
     /// Accepts a few waiting connections.
     pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
         let mut accepted = Vec::new();
-        for _ in 0..TURN_MAX {
+        for _ in 0..ACCEPTS_PER_TURN {
             if self.at.is_none_or(|at| at > now) {
                 break;
             }
@@ -168,7 +168,7 @@ impl Listener {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     self.log_failure(now, &error);
-                    self.at = Some(now + PAUSE);
+                    self.at = Some(now + ACCEPT_BACKOFF);
                 }
             }
         }
@@ -177,7 +177,7 @@ impl Listener {
 
     fn pipe(&self, socket: TcpStream) -> io::Result<Pipe> {
         let pipe = Pipe::new(socket);
-        pipe.tune()?;
+        pipe.set_nodelay()?;
         Ok(match &self.certificates {
             Some(certificates) => pipe.with_tls(certificates.session()?),
             None => pipe,
@@ -230,15 +230,19 @@ mod tests {
     fn an_iteration_accepts_a_limited_number_of_connections() {
         let mut listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         let address = listener.address().unwrap();
-        let batch: Vec<_> = (0..TURN_MAX + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
+        let batch: Vec<_> = (0..ACCEPTS_PER_TURN + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
         let first = listener.accept(Time(1));
-        assert_eq!((first.len(), listener.deadline()), (TURN_MAX, Some(Time::ZERO)), "the others have their turn soon");
+        assert_eq!(
+            (first.len(), listener.deadline()),
+            (ACCEPTS_PER_TURN, Some(Time::ZERO)),
+            "the others have their turn soon"
+        );
         assert_eq!((listener.accept(Time(1)).len(), listener.deadline()), (3, None));
         drop(batch);
     }
 
     #[test]
-    fn a_bound_port_is_taken_and_an_opened_one_answers() {
+    fn bind_reserves_the_port_and_listen_accepts() {
         let bound = Listener::bind("localhost:0", "clients").unwrap();
         let address = std::net::TcpListener::from(bound.socket.try_clone().unwrap()).local_addr().unwrap();
         assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);

@@ -1,22 +1,22 @@
 //! A rate limit for log lines about events that may happen thousands of times a second, such as refused connections.
 //!
-//! The first events are logged, then one after each pause. Pauses double up to an hour, and each line says how many
-//! events were suppressed before it. After [`QUIET`] without an event the limit starts afresh.
+//! The first events are logged, then one per interval, with exponential backoff up to an hour, and each line says how
+//! many events were suppressed before it. After [`RESET_AFTER`] without an event the limit resets.
 
 use iosdb_core::{Span, Time};
 
-/// The first pause after a logged event.
-const PAUSE_MIN: Span = Span::secs(1);
-/// The longest pause.
-const PAUSE_MAX: Span = Span::secs(3600);
+/// The first interval after a logged event.
+const INTERVAL_MIN: Span = Span::secs(1);
+/// The longest interval.
+const INTERVAL_MAX: Span = Span::secs(3600);
 /// After this long without events, the next one counts as the first.
-const QUIET: Span = Span::secs(600);
+const RESET_AFTER: Span = Span::secs(600);
 
 /// The limit for one kind of event.
 #[derive(Debug, Default)]
 pub struct LogLimiter {
-    /// How many events are logged before the first pause.
-    free: u32,
+    /// Number of events logged before the rate limit applies.
+    burst: u32,
     logged: u32,
     /// Events before this time are suppressed.
     next_at: Time,
@@ -25,16 +25,16 @@ pub struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// A limit that logs the first `free` events without pauses. This is for events that differ from each other, such
+    /// A limiter that logs the first `burst` events at once. This is for events that differ from each other, such
     /// as the steps of an election.
-    pub fn after(free: u32) -> Self {
-        Self { free, ..Self::default() }
+    pub fn with_burst(burst: u32) -> Self {
+        Self { burst, ..Self::default() }
     }
 
     /// Records an event. Returns `Some(suppressed)` if it should be logged now, with the number of events suppressed
     /// since the last logged one.
     pub fn record(&mut self, now: Time) -> Option<u64> {
-        if now.since(self.last_at) >= QUIET {
+        if now.since(self.last_at) >= RESET_AFTER {
             (self.logged, self.next_at) = (0, Time::ZERO);
         }
         self.last_at = now;
@@ -42,8 +42,8 @@ impl LogLimiter {
             self.suppressed += 1;
             return None;
         }
-        if let Some(doublings) = self.logged.checked_sub(self.free) {
-            self.next_at = now + PAUSE_MIN.times(1 << doublings.min(16)).min(PAUSE_MAX);
+        if let Some(doublings) = self.logged.checked_sub(self.burst) {
+            self.next_at = now + INTERVAL_MIN.times(1 << doublings.min(16)).min(INTERVAL_MAX);
         }
         self.logged = self.logged.saturating_add(1);
         Some(std::mem::take(&mut self.suppressed))
@@ -62,15 +62,15 @@ mod tests {
     const START: Time = Time(1_000_000_000_000);
 
     #[test]
-    fn pauses_double_up_to_an_hour() {
+    fn interval_doubles_up_to_an_hour() {
         let mut limiter = LogLimiter::default();
         // Ten events a second for a day.
         let at = |tenths: u64| START + Span::millis(100 * tenths);
-        let said: Vec<(u64, u64)> =
+        let lines: Vec<(u64, u64)> =
             (0..864_000).filter_map(|tenths| Some((tenths / 10, limiter.record(at(tenths))?))).collect();
-        assert_eq!(said[..5], [(0, 0), (1, 9), (3, 19), (7, 39), (15, 79)]);
-        assert_eq!(said.len(), 13 + 22, "{said:?}");
-        assert_eq!(said[34].0 - said[33].0, 3600);
+        assert_eq!(lines[..5], [(0, 0), (1, 9), (3, 19), (7, 39), (15, 79)]);
+        assert_eq!(lines.len(), 13 + 22, "{lines:?}");
+        assert_eq!(lines[34].0 - lines[33].0, 3600);
     }
 
     #[test]
@@ -79,16 +79,16 @@ mod tests {
         for ms in 0..100_000 {
             limiter.record(START + Span::millis(ms));
         }
-        let later = START + Span::secs(100) + QUIET;
+        let later = START + Span::secs(100) + RESET_AFTER;
         assert_eq!(limiter.record(later), Some(36_999));
         assert_eq!((limiter.record(later), limiter.record(later + Span::secs(1))), (None, Some(1)));
     }
 
     #[test]
-    fn the_first_free_events_are_all_logged() {
-        let mut limiter = LogLimiter::after(3);
-        let said: Vec<u64> = (0..1000).filter_map(|ms| limiter.record(START + Span::millis(ms))).collect();
-        assert_eq!(said, [0; 4]);
+    fn initial_burst_is_logged() {
+        let mut limiter = LogLimiter::with_burst(3);
+        let lines: Vec<u64> = (0..1000).filter_map(|ms| limiter.record(START + Span::millis(ms))).collect();
+        assert_eq!(lines, [0; 4]);
         assert_eq!(limiter.record(START + Span::secs(2)), Some(996));
     }
 }

@@ -37,28 +37,28 @@ impl From<SocketAddr> for Address {
 }
 
 impl Address {
-    /// Resolves it to one or more addresses. Fails if that takes longer than `within`.
-    pub fn find(&self, within: Duration) -> io::Result<Vec<SocketAddr>> {
+    /// Resolves the address to one or more socket addresses, with the timeout `timeout`.
+    pub fn find(&self, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
         match self {
             Address::Fixed(address) => Ok(vec![*address]),
             Address::Named(name) => {
-                let (sender, found) = channel();
+                let (sender, results) = channel();
                 // After a timeout there is no receiver any more.
                 look_up(name.clone(), move |addresses| drop(sender.send(addresses)))?;
-                wait_for(&found, within)
+                wait_for(&results, timeout)
             }
         }
     }
 }
 
-fn wait_for(found: &Receiver<io::Result<Vec<SocketAddr>>>, within: Duration) -> io::Result<Vec<SocketAddr>> {
-    found.recv_timeout(within).unwrap_or_else(|error| match error {
+fn wait_for(results: &Receiver<io::Result<Vec<SocketAddr>>>, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
+    results.recv_timeout(timeout).unwrap_or_else(|error| match error {
         RecvTimeoutError::Timeout => Err(io::Error::new(io::ErrorKind::TimedOut, "no name server answers")),
         RecvTimeoutError::Disconnected => Err(io::Error::other("the lookup has failed")),
     })
 }
 
-/// Resolves `host:port` and returns the first address. Blocks without a time limit.
+/// Resolves `host:port` and returns the first address. Blocks without a timeout.
 pub fn resolve(text: &str) -> io::Result<SocketAddr> {
     resolve_all(text).map(|addresses| addresses[0])
 }
@@ -67,52 +67,52 @@ pub fn resolve(text: &str) -> io::Result<SocketAddr> {
 #[derive(Debug)]
 pub struct Resolver<K> {
     waker: Arc<Waker>,
-    sender: Sender<Finished>,
-    found: Receiver<Finished>,
+    sender: Sender<LookupResult>,
+    results: Receiver<LookupResult>,
     /// Requesters by name. A lookup that was cancelled by all of them still runs to its end.
     waiting: BTreeMap<String, Vec<K>>,
 }
 
-type Finished = (String, io::Result<Vec<SocketAddr>>);
+type LookupResult = (String, io::Result<Vec<SocketAddr>>);
 
 impl<K: PartialEq> Resolver<K> {
     /// Every finished lookup wakes the loop through `waker`.
     pub fn new(waker: Arc<Waker>) -> Self {
-        let (sender, found) = channel();
-        Self { waker, sender, found, waiting: BTreeMap::new() }
+        let (sender, results) = channel();
+        Self { waker, sender, results, waiting: BTreeMap::new() }
     }
 
     /// Starts to resolve `name` for a requester.
-    pub fn ask(&mut self, requester: K, name: &str) {
+    pub fn start(&mut self, requester: K, name: &str) {
         match self.waiting.entry(name.to_owned()) {
             Entry::Occupied(waiting) => return waiting.into_mut().push(requester),
-            Entry::Vacant(nobody) => nobody.insert(vec![requester]),
+            Entry::Vacant(vacant) => vacant.insert(vec![requester]),
         };
-        let (sender, waker, asked) = (self.sender.clone(), self.waker.clone(), name.to_owned());
-        if let Err(error) = look_up(name.to_owned(), move |addresses| report(&sender, &waker, (asked, addresses))) {
+        let (sender, waker, query) = (self.sender.clone(), self.waker.clone(), name.to_owned());
+        if let Err(error) = look_up(name.to_owned(), move |addresses| report(&sender, &waker, (query, addresses))) {
             report(&self.sender, &self.waker, (name.to_owned(), Err(error)));
         }
     }
 
     /// Cancels all requests of a requester.
-    pub fn forget(&mut self, requester: &K) {
+    pub fn cancel(&mut self, requester: &K) {
         self.waiting.values_mut().for_each(|waiting| waiting.retain(|waits| waits != requester));
     }
 
     /// The next finished lookup: the name, its requesters, and one or more addresses or the error.
-    pub fn found(&mut self) -> Option<(String, Vec<K>, io::Result<Vec<SocketAddr>>)> {
+    pub fn next_result(&mut self) -> Option<(String, Vec<K>, io::Result<Vec<SocketAddr>>)> {
         if self.waiting.is_empty() {
             return None;
         }
-        let (name, addresses) = self.found.try_recv().ok()?;
+        let (name, addresses) = self.results.try_recv().ok()?;
         let waiting = self.waiting.remove(&name).unwrap_or_default();
         Some((name, waiting, addresses))
     }
 }
 
-fn report(to: &Sender<Finished>, waker: &Waker, found: Finished) {
+fn report(to: &Sender<LookupResult>, waker: &Waker, results: LookupResult) {
     // The loop may have ended meanwhile.
-    if to.send(found).is_ok()
+    if to.send(results).is_ok()
         && let Err(error) = waker.wake()
     {
         tracing::error!(%error, "cannot wake the event loop; it will notice the resolved name at its next iteration");
@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn a_slow_lookup_times_out() {
-        let (_tell, found) = channel();
-        assert_eq!(wait_for(&found, Duration::from_millis(1)).unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let (_tell, results) = channel();
+        assert_eq!(wait_for(&results, Duration::from_millis(1)).unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(!Address::from("localhost:7200").find(Duration::from_secs(20)).unwrap().is_empty());
     }
 
@@ -154,16 +154,16 @@ mod tests {
     fn one_lookup_answers_all_requests_for_a_name_that_were_not_cancelled() {
         let mut poll = Poll::new().unwrap();
         let mut names = Resolver::new(Arc::new(Waker::new(poll.registry(), Token(0)).unwrap()));
-        ["a", "b", "c"].into_iter().for_each(|requester| names.ask(requester, "localhost:7200"));
-        names.forget(&"b");
-        let found = loop {
+        ["a", "b", "c"].into_iter().for_each(|requester| names.start(requester, "localhost:7200"));
+        names.cancel(&"b");
+        let results = loop {
             poll.poll(&mut Events::with_capacity(1), Some(Duration::from_secs(20))).unwrap();
-            if let Some(found) = names.found() {
-                break found;
+            if let Some(results) = names.next_result() {
+                break results;
             }
         };
-        assert_eq!((found.0.as_str(), found.1.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
-        assert!(found.2.unwrap().iter().all(|address| address.port() == 7200));
-        assert!(names.found().is_none());
+        assert_eq!((results.0.as_str(), results.1.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
+        assert!(results.2.unwrap().iter().all(|address| address.port() == 7200));
+        assert!(names.next_result().is_none());
     }
 }

@@ -14,7 +14,7 @@ pub struct BatchRead<'b> {
 }
 
 impl IoBatch {
-    pub fn of(_: usize) -> Self {
+    pub fn with_min(_: usize) -> Self {
         Self
     }
 

@@ -20,11 +20,11 @@ use std::{
 };
 
 /// Maximum number of pieces in one vectored write.
-const PIECES: usize = 64;
+const IOVECS_MAX: usize = 64;
 /// Pieces up to this size are copied into one buffer, which is cheaper than one entry each in a vectored write.
-const SMALL: usize = 1 << 10;
+const COALESCE_MAX: usize = 1 << 10;
 /// Largest buffer for small pieces that is kept after all data is sent.
-const KEPT: usize = 8 << 10;
+const RETAINED_MAX: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy one does not starve the others.
 const SHARE_MAX: usize = 256 << 10;
 
@@ -36,7 +36,7 @@ pub struct Pipe {
     tls: Option<Box<Session>>,
     readable: bool,
     writable: bool,
-    /// The other end sends no more data. Data that it sent before may still wait here.
+    /// The peer has closed its sending direction. Earlier data may still be unread.
     ended: bool,
     queue: VecDeque<Bytes>,
     /// Small pieces, which follow those in `queue`.
@@ -102,49 +102,49 @@ impl Pipe {
             return Err(error);
         }
         match self.socket.peer_addr() {
-            Ok(_) => self.tune().map(|()| true),
+            Ok(_) => self.set_nodelay().map(|()| true),
             Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(false),
             Err(error) => Err(error),
         }
     }
 
     /// Turns off Nagle's algorithm, so that small messages are sent at once.
-    pub(crate) fn tune(&self) -> io::Result<()> {
+    pub(crate) fn set_nodelay(&self) -> io::Result<()> {
         self.socket.set_nodelay(true)
     }
 
-    /// Turns on TCP keepalive: after `silence` without data the system probes the other end every second. The
+    /// Turns on TCP keepalive: after `idle` without data the system probes the other end every second. The
     /// connection breaks after five unanswered probes, or after the time set by [`Pipe::set_timeout`].
-    pub fn keep_alive(&self, silence: Duration) -> io::Result<()> {
+    pub fn keep_alive(&self, idle: Duration) -> io::Result<()> {
         sockopt::set_socket_keepalive(&self.socket, true)?;
-        sockopt::set_tcp_keepidle(&self.socket, silence)?;
+        sockopt::set_tcp_keepidle(&self.socket, idle)?;
         sockopt::set_tcp_keepintvl(&self.socket, Duration::from_secs(1))?;
         Ok(sockopt::set_tcp_keepcnt(&self.socket, 5)?)
     }
 
     /// Sets `TCP_USER_TIMEOUT`: the connection breaks if the other end acknowledges neither data nor keepalive probes
     /// for this long. Does nothing on systems other than Linux.
-    pub fn set_timeout(&self, silence: Duration) -> io::Result<()> {
+    pub fn set_timeout(&self, idle: Duration) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        sockopt::set_tcp_user_timeout(&self.socket, silence.as_millis() as u32)?;
+        sockopt::set_tcp_user_timeout(&self.socket, idle.as_millis() as u32)?;
         #[cfg(not(target_os = "linux"))]
-        let _ = silence;
+        let _ = idle;
         Ok(())
     }
 
-    /// Takes note of an event from the poll.
+    /// Records a readiness event from the poll.
     pub fn ready(&mut self, event: &mio::event::Event) {
         self.ended |= event.is_read_closed() || event.is_error();
         self.readable |= event.is_readable() || self.ended;
         self.writable |= event.is_writable() || event.is_write_closed() || event.is_error();
     }
 
-    /// Whether a read may find something.
+    /// Whether data may be available.
     pub fn is_readable(&self) -> bool {
         self.readable
     }
 
-    /// Whether the other end has closed the connection, or sends no more. Earlier data may still wait here.
+    /// Whether the peer has closed its sending direction. Earlier data may still be unread.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
@@ -158,20 +158,20 @@ impl Pipe {
     fn read(&mut self, scratch: &mut [u8]) -> Result<Option<usize>, PipeError> {
         while self.readable {
             let result = self.socket.read(scratch);
-            if let Some(read) = self.has_read(result, scratch.len())? {
+            if let Some(read) = self.on_read(result, scratch.len())? {
                 return Ok(Some(read));
             }
         }
         Ok(None)
     }
 
-    /// Updates the state after a read into a buffer of `room` bytes.
-    fn has_read(&mut self, result: io::Result<usize>, room: usize) -> Result<Option<usize>, PipeError> {
+    /// Updates the state after a read into a buffer of `capacity` bytes.
+    fn on_read(&mut self, result: io::Result<usize>, capacity: usize) -> Result<Option<usize>, PipeError> {
         match result {
             Ok(0) => return Err(PipeError::Closed),
             Ok(read) => {
                 // New data, or the end of the stream, will cause another event.
-                self.readable = self.ended || read == room;
+                self.readable = self.ended || read == capacity;
                 return Ok(Some(read));
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.readable = false,
@@ -186,18 +186,18 @@ impl Pipe {
         self.readable.then(|| self.socket.as_fd())
     }
 
-    /// Passes available data to `each`, until about `share` bytes are read, and subtracts those from it. First comes
-    /// what an io_uring batch has read `ahead`; the rest is read through `scratch`.
+    /// Passes available data to `each`, until about `share` bytes are read, and subtracts them from `share`. The data
+    /// of an io_uring batch, `batched`, comes first; the rest is read through `scratch`.
     pub fn read_share<E: From<PipeError>>(
         &mut self,
-        ahead: Option<BatchRead<'_>>,
+        batched: Option<BatchRead<'_>>,
         share: &mut usize,
         scratch: &mut [u8],
         mut each: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let rest = share.saturating_sub(SHARE_MAX);
-        if let Some(BatchRead { result, buffer }) = ahead
-            && let Some(read) = self.has_read(result, buffer.len())?
+        if let Some(BatchRead { result, buffer }) = batched
+            && let Some(read) = self.on_read(result, buffer.len())?
         {
             *share = share.saturating_sub(read);
             self.deliver(&buffer[..read], &mut each)?;
@@ -247,10 +247,10 @@ impl Pipe {
 
     pub fn push_chunks(&mut self, chunks: &[Bytes]) {
         for chunk in chunks {
-            if chunk.len() <= SMALL || self.tls.is_some() {
+            if chunk.len() <= COALESCE_MAX || self.tls.is_some() {
                 self.push_copy(chunk);
             } else {
-                self.line_up();
+                self.enqueue_small();
                 self.queued += chunk.len();
                 self.queue.push_back(chunk.clone());
             }
@@ -266,7 +266,7 @@ impl Pipe {
     }
 
     /// Moves the small pieces to the end of the queue.
-    fn line_up(&mut self) {
+    fn enqueue_small(&mut self) {
         if !self.small.is_empty() {
             self.queue.push_back(mem::take(&mut self.small).freeze());
         }
@@ -282,21 +282,21 @@ impl Pipe {
         (self.writable && !piece.is_empty()).then(|| (self.socket.as_fd(), piece))
     }
 
-    /// Sends as much as the system takes. `ahead` is the result of a batched write of the front piece.
-    pub fn flush(&mut self, ahead: Option<io::Result<usize>>) -> Result<(), PipeError> {
-        if let Some(result) = ahead {
-            self.has_written(result)?;
+    /// Sends as much as the socket accepts. `batched` is the result of a batched write of the front piece.
+    pub fn flush(&mut self, batched: Option<io::Result<usize>>) -> Result<(), PipeError> {
+        if let Some(result) = batched {
+            self.on_written(result)?;
         }
         self.queue_encrypted();
         while self.writable && self.queued > 0 {
             let result = self.write();
-            self.has_written(result)?;
+            self.on_written(result)?;
         }
         Ok(())
     }
 
     /// Updates the state after a write.
-    fn has_written(&mut self, result: io::Result<usize>) -> Result<(), PipeError> {
+    fn on_written(&mut self, result: io::Result<usize>) -> Result<(), PipeError> {
         match result {
             Ok(0) => return Err(PipeError::Closed),
             Ok(written) => self.sent(written),
@@ -312,9 +312,9 @@ impl Pipe {
         if self.queue.is_empty() {
             return self.socket.write(&self.small);
         }
-        self.line_up();
-        let mut pieces = [IoSlice::new(&[]); PIECES];
-        let count = self.queue.len().min(PIECES);
+        self.enqueue_small();
+        let mut pieces = [IoSlice::new(&[]); IOVECS_MAX];
+        let count = self.queue.len().min(IOVECS_MAX);
         for (piece, bytes) in pieces.iter_mut().zip(&self.queue) {
             *piece = IoSlice::new(bytes);
         }
@@ -337,14 +337,14 @@ impl Pipe {
         if self.queued == 0 {
             self.queue.clear();
             self.small.clear();
-            if self.small.capacity() > KEPT {
+            if self.small.capacity() > RETAINED_MAX {
                 self.small = BytesMut::new();
             }
             return;
         }
         // After an advance, the buffer no longer reports its full capacity, so it is moved to the queue and dropped
         // once sent.
-        self.line_up();
+        self.enqueue_small();
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {
                 bytes::Buf::advance(front, written);

@@ -8,7 +8,7 @@ const SLOT_BITS: u32 = 24;
 pub struct Slab<T> {
     slots: Vec<Slot<T>>,
     free: Vec<u32>,
-    taken: usize,
+    occupied: usize,
 }
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ struct Slot<T> {
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        Self { slots: Vec::new(), free: Vec::new(), taken: 0 }
+        Self { slots: Vec::new(), free: Vec::new(), occupied: 0 }
     }
 }
 
@@ -43,14 +43,14 @@ impl<T> Slab<T> {
                 self.slots.push(Slot { key, value: Some(value) });
             }
         }
-        self.taken += 1;
+        self.occupied += 1;
         key
     }
 
     pub fn remove(&mut self, key: u64) -> Option<T> {
         let value = self.slot(key)?.value.take()?;
         self.free.push(slot_of(key) as u32);
-        self.taken -= 1;
+        self.occupied -= 1;
         Some(value)
     }
 
@@ -63,7 +63,7 @@ impl<T> Slab<T> {
     }
 
     pub fn len(&self) -> usize {
-        self.taken
+        self.occupied
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_never_used_again() {
+    fn keys_are_never_reused() {
         let mut slab = Slab::default();
         let keys: Vec<u64> = ["a", "b", "c"].into_iter().map(|value| slab.insert(value)).collect();
         assert_eq!(slab.remove(keys[1]), Some("b"));

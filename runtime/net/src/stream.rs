@@ -12,8 +12,8 @@ use iosdb_core::{
 use mio::net::TcpStream;
 use std::{fmt, io};
 
-/// How often a client hears that a slow connection still moves bytes, in either direction.
-pub const PROGRESS_EVERY: Span = Span::millis(200);
+/// Interval of progress reports to a client, while a slow connection transfers data in either direction.
+pub const PROGRESS_INTERVAL: Span = Span::millis(200);
 
 /// A connection and the frame that is being received.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl<M: Framed> Stream<M> {
         self.pipe.establish()
     }
 
-    /// Takes note of an event from the poll.
+    /// Records a readiness event from the poll.
     pub fn ready(&mut self, event: &mio::event::Event) {
         self.pipe.ready(event);
     }
@@ -86,16 +86,16 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `each`, at most one iteration's share. `ahead` is what an io_uring batch has
+    /// Passes each received message to `each`, at most one iteration's share. `batched` is what an io_uring batch has
     /// read.
     pub fn read(
         &mut self,
-        ahead: Option<BatchRead<'_>>,
+        batched: Option<BatchRead<'_>>,
         read_buffer: &mut ReadBuffer,
         mut each: impl FnMut(M),
     ) -> Result<(), StreamError> {
         let Self { pipe, reader } = self;
-        pipe.read_share(ahead, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
+        pipe.read_share(batched, &mut { usize::MAX }, &mut read_buffer.scratch, |mut bytes| {
             while let Some(message) = reader.read(&mut bytes, &mut read_buffer.payloads)? {
                 each(message);
             }
@@ -107,8 +107,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.push(frame);
     }
 
-    /// Sends as much as the system takes. `ahead` is the result of a batched write.
-    pub fn flush(&mut self, ahead: Option<io::Result<usize>>) -> Result<(), StreamError> {
-        Ok(self.pipe.flush(ahead)?)
+    /// Sends as much as the socket accepts. `batched` is the result of a batched write.
+    pub fn flush(&mut self, batched: Option<io::Result<usize>>) -> Result<(), StreamError> {
+        Ok(self.pipe.flush(batched)?)
     }
 }

@@ -30,9 +30,9 @@ pub(super) struct Connection {
     pub(super) pipe: Pipe,
     pub(super) protocol: Protocol,
     pub(super) address: SocketAddr,
-    /// The address, the common name in the client's verified certificate, and the program that it has named.
+    /// The address, the common name in the client's verified certificate, and the program that the client reports.
     pub(super) caller: Caller,
-    /// What the address that accepted it serves.
+    /// The scope of the listener that accepted the connection.
     pub(super) listener_scope: Scope,
     /// It was accepted above the limit on connections.
     pub(super) is_surplus: bool,

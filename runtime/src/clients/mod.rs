@@ -76,11 +76,11 @@ impl Clients {
             is_open: false,
             readable: VecDeque::new(),
             unsent: Vec::new(),
-            io_batch: IoBatch::of(BATCH_MIN),
+            io_batch: IoBatch::with_min(BATCH_MIN),
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
             handshake_failures: metrics.counter("ios_tls_handshake_failures_total", help),
-            handshake_log: LogLimiter::after(HANDSHAKES_LOGGED),
+            handshake_log: LogLimiter::with_burst(HANDSHAKES_LOGGED),
             unidentified_log: LogLimiter::default(),
             error_log: LogLimiter::default(),
         }
@@ -98,7 +98,7 @@ impl Clients {
         self.is_open = true;
     }
 
-    /// Takes note of an event of the poll, if it concerns clients.
+    /// Records a readiness event of the poll, if it concerns clients.
     pub(crate) fn ready(&mut self, source: Source, event: &Event) {
         match source {
             Source::ClientListener => self.listeners.iter_mut().for_each(|(listener, _)| listener.ready()),

@@ -5,14 +5,15 @@ use iosdb_core::{
     message::{ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
     wire::{Encoder, FrameError, FrameReader, SmallPayloads},
 };
-use iosdb_net::{PROGRESS_EVERY, Pipe};
+use iosdb_net::{PROGRESS_INTERVAL, Pipe};
 use std::collections::VecDeque;
 
 /// Which requests reach the node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Admission {
     All,
-    /// The connection is above the limit. A client may still find another member, and an operator see what is wrong.
+    /// The connection is above the limit. Only status requests pass, so that a client can find another member, and an
+    /// operator can diagnose.
     StatusOnly,
     /// The node is not open yet.
     Nothing,
@@ -68,7 +69,7 @@ impl Native {
         std::mem::take(&mut self.refusals).into_iter().for_each(&mut push);
         if self.reader.pending() == 0 || !self.is_identified {
             self.uploading_since = None;
-        } else if now.since(*self.uploading_since.get_or_insert(now)) >= PROGRESS_EVERY {
+        } else if now.since(*self.uploading_since.get_or_insert(now)) >= PROGRESS_INTERVAL {
             self.uploading_since = Some(now);
             push(ClientResponse::Progress { request: RequestKey::Tag(ANNOUNCEMENT), is_pending: false });
         }
@@ -91,7 +92,8 @@ impl Native {
     }
 }
 
-/// An inquiry belongs to these, because its refusal would pass for that of a later attempt.
+/// Whether a request only asks for status. Inquiries count, because the client would mistake their refusal for that of
+/// a later attempt.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,

@@ -56,7 +56,7 @@ impl Clients {
         }
     }
 
-    /// Reads from connections in rotation, until this iteration's share is used up.
+    /// Reads from connections round-robin, until this iteration's share is used up.
     fn read_all(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let (mut share, mut left, mut late) = (READ_PER_TURN, self.readable.len(), Vec::new());
         while left > 0 && share > 0 {

@@ -49,7 +49,8 @@ impl Clients {
         mark_unsent(&mut self.unsent, to, connection);
     }
 
-    /// Sends what the sockets take. Inputs for the node about backpressure and closed connections go to `inputs`.
+    /// Sends as much as the sockets accept. Inputs for the node about backpressure and closed connections go to
+    /// `inputs`.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         for (id, why) in self.gateway.take_closed() {
             let Some(connection) = self.table.get_mut(id) else { continue };
@@ -79,19 +80,19 @@ impl Clients {
         }
     }
 
-    /// Sends on one connection. `ahead` is the result of a batched write. The error says why to close the connection.
+    /// Sends on one connection. `batched` is the result of a batched write. The error says why to close the connection.
     fn send(
         &mut self,
         now: Time,
         id: ConnectionId,
-        mut ahead: Option<io::Result<usize>>,
+        mut batched: Option<io::Result<usize>>,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
         connection.is_unsent = false;
         loop {
             let queued = connection.pipe.queued();
-            connection.pipe.flush(ahead.take()).map_err(|error| error.to_string())?;
+            connection.pipe.flush(batched.take()).map_err(|error| error.to_string())?;
             if connection.pipe.queued() < queued {
                 connection.active_at = now;
             }

@@ -1,5 +1,5 @@
-//! The table of client connections, with all limits on their number, time and memory. It covers every address and
-//! every protocol. The table decides which connection has to go, and [`Clients`](super::Clients) closes it.
+//! The table of client connections, with all limits on their number, time and memory. It covers every address and every
+//! protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
 //! none, it is a *surplus* connection: it may ask for status, health and metrics, all else is refused as overloaded,
@@ -19,7 +19,7 @@ use super::{
 use crate::metrics::{Counter, Registry};
 use iosdb_core::{
     ConnectionId, Span, Time,
-    message::{Filled, Refusals},
+    message::{Refusals, Utilization},
 };
 use iosdb_gateway::Gateway;
 use iosdb_net::{LogLimiter, Slab};
@@ -35,9 +35,9 @@ pub(crate) const SURPLUS_MAX: usize = 64;
 /// A connection is evicted only after this much silence, so that it is not between two requests of a busy client.
 const EVICT_AFTER: Span = Span::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
-const SEARCH_EVERY: Span = Span::millis(100);
+const SEARCH_INTERVAL: Span = Span::millis(100);
 
-/// The time for the first request, and the lifetime of a surplus connection. A TLS handshake gets as much again.
+/// The timeout of the first request, and the lifetime of a surplus connection. A TLS handshake gets as much again.
 const IDENTIFY_TIMEOUT: Span = Span::secs(5);
 /// An HTTP client must take some of its pending output within this time.
 const SEND_TIMEOUT: Span = Span::secs(30);
@@ -101,7 +101,7 @@ pub(super) struct Table {
     /// The result of the last search for connections to evict, longest silent last.
     evictable: Vec<Reverse<(Time, ConnectionId)>>,
     next_search: Time,
-    /// When to look at each connection next. For a native one this may be before its timeout, which each request moves.
+    /// When to check each connection next. For a native one this may be before its timeout, which each request extends.
     deadlines: Deadlines,
     /// The sums of [`Connection::charged`].
     memory: usize,
@@ -143,12 +143,12 @@ impl Table {
         self.connections.iter().map(|(key, connection)| (ConnectionId(key), connection))
     }
 
-    pub(super) fn connections(&self) -> Filled {
-        Filled { used: self.connections.len() as u64, limit: self.limits.connections as u64 }
+    pub(super) fn connections(&self) -> Utilization {
+        Utilization { used: self.connections.len() as u64, limit: self.limits.connections as u64 }
     }
 
-    pub(super) fn memory(&self, gateway: &Gateway) -> Filled {
-        Filled { used: (self.memory + gateway.memory()) as u64, limit: self.limits.memory as u64 }
+    pub(super) fn memory(&self, gateway: &Gateway) -> Utilization {
+        Utilization { used: (self.memory + gateway.memory()) as u64, limit: self.limits.memory as u64 }
     }
 
     /// The refusals since the start.
@@ -191,7 +191,7 @@ impl Table {
             let idle = self.iter().filter(|(id, connection)| is_idle(*id, connection));
             self.evictable = idle.map(|(id, connection)| Reverse((connection.active_at, id))).collect();
             self.evictable.sort_unstable();
-            self.next_search = now + SEARCH_EVERY;
+            self.next_search = now + SEARCH_INTERVAL;
         }
         let mut candidates = std::iter::from_fn(|| self.evictable.pop()).map(|Reverse((_, id))| id);
         candidates.find(|id| self.connections.get(id.0).is_some_and(|connection| is_idle(*id, connection)))

@@ -9,22 +9,22 @@ pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
     NodeId, Span,
-    message::{Certificate, Filled, Host, Report, Role, Status, Storage},
+    message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
 };
 
 /// Entries by which a member may lag: the widest window.
 pub const LAG_MAX: u64 = 4096;
-/// A disk slows all clients down if one of a hundred syncs takes longer.
+/// A disk slows all clients down if its p99 sync latency exceeds this.
 pub(crate) const SLOW_SYNC: Span = Span::millis(25);
 /// A disk without progress for this long has stalled.
 pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
-/// A warning begins above this part of a limit.
+/// The percentage of a limit above which a warning begins.
 const WARN_PERCENT: u64 = 80;
 /// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.
 const ELECTIONS_MAX: u64 = 5;
-/// Bytes. A disk is nearly full if less than this and less than a tenth of it is free.
+/// A disk is nearly full if its free space is below both this many bytes and a tenth of its size.
 const DISK_FREE_MIN: u64 = 10 << 30;
-/// Seconds before the end of a certificate at which the warning begins, or a fifth of its lifetime if that is less.
+/// Seconds before the expiry of a certificate at which the warning begins, or a fifth of its lifetime if that is less.
 const EXPIRY_WARNING_SECONDS: u64 = 14 * 24 * 3600;
 
 /// A state of one member that an operator has to know of.
@@ -209,7 +209,7 @@ fn commits_stalled(report: &Report) -> Option<String> {
 }
 
 fn many_elections(report: &Report) -> Option<String> {
-    let (elections, minutes) = (report.host.views_lately, Host::UNREST_WITHIN.0 / 60_000_000_000);
+    let (elections, minutes) = (report.host.recent_elections, Host::ELECTIONS_PERIOD.0 / 60_000_000_000);
     (elections >= ELECTIONS_MAX)
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
 }
@@ -229,16 +229,16 @@ fn listens_on_loopback(report: &Report) -> Option<String> {
 // ---- Limits.
 
 /// The first of these amounts for which `holds` is true, as `5 of at most 6 batches`.
-fn first_amount(amounts: &[(Filled, &str)], holds: impl Fn(&Filled) -> bool) -> Option<String> {
-    let (Filled { used, limit }, unit) = amounts.iter().find(|(filled, _)| holds(filled))?;
+fn first_amount(amounts: &[(Utilization, &str)], holds: impl Fn(&Utilization) -> bool) -> Option<String> {
+    let (Utilization { used, limit }, unit) = amounts.iter().find(|(filled, _)| holds(filled))?;
     Some(format!("{used} of at most {limit} {unit}"))
 }
 
-fn is_nearly_full(filled: &Filled) -> bool {
+fn is_nearly_full(filled: &Utilization) -> bool {
     filled.exceeds(WARN_PERCENT)
 }
 
-fn log_amounts(report: &Report) -> [(Filled, &str); 2] {
+fn log_amounts(report: &Report) -> [(Utilization, &str); 2] {
     [(report.kept, "batches"), (report.kept_bytes, "bytes")]
 }
 
@@ -253,13 +253,13 @@ fn log_nearly_full(report: &Report) -> Option<String> {
 }
 
 fn quota_exceeded(report: &Report) -> Option<String> {
-    let state @ Filled { used, limit } = report.usage.state;
+    let state @ Utilization { used, limit } = report.usage.state;
     let sentence = || format!("the store is full: it holds {used} bytes, and refuses to grow above {limit}");
     state.exceeds(100).then(sentence)
 }
 
 fn quota_nearly_full(report: &Report) -> Option<String> {
-    let is_near = |state: &Filled| is_nearly_full(state) && !state.exceeds(100);
+    let is_near = |state: &Utilization| is_nearly_full(state) && !state.exceeds(100);
     first_amount(&[(report.usage.state, "bytes")], is_near).map(|it| format!("the store is nearly full: it holds {it}"))
 }
 
@@ -292,12 +292,12 @@ fn client_memory(Report { host, .. }: &Report) -> Option<String> {
 }
 
 fn memory_nearly_full(report: &Report) -> Option<String> {
-    let memory @ Filled { used, limit } = report.host.memory;
+    let memory @ Utilization { used, limit } = report.host.memory;
     memory.exceeds(90).then(|| format!("{} of {} MiB of memory are used on its machine", used >> 20, limit >> 20))
 }
 
 fn file_limit_low(report: &Report) -> Option<String> {
-    let files @ Filled { used, limit } = report.host.files;
+    let files @ Utilization { used, limit } = report.host.files;
     files.exceeds(100).then(|| format!("it may open {limit} files, but `clients_max` connections need {used}"))
 }
 

@@ -9,7 +9,7 @@ use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// Checks for which a refusal counts as recent: a minute, so that each scrape of Prometheus sees it.
+/// Number of checks for which a refusal counts as recent: a minute, so that each Prometheus scrape sees it.
 const RECENT_CHECKS: usize = 60;
 /// Onsets of one condition that are logged without a rate limit.
 const LOG_BURST: u32 = 10;
@@ -17,14 +17,14 @@ const LOG_BURST: u32 = 10;
 pub(crate) struct Monitor {
     next_check: Time,
     /// The state of each condition, in the order of [`ALL`].
-    states: Vec<State>,
+    states: Vec<ConditionState>,
     /// The totals at the last checks, oldest first.
     refusals: VecDeque<Refusals>,
     /// While writes wait: the applied index, and since when it has not changed.
     waiting: Option<(Index, Time)>,
 }
 
-struct State {
+struct ConditionState {
     /// Consecutive checks at which the condition held.
     checks: u64,
     is_logged: bool,
@@ -33,7 +33,7 @@ struct State {
 
 impl Monitor {
     pub(crate) fn new() -> Self {
-        let state = |_| State { checks: 0, is_logged: false, limiter: LogLimiter::after(LOG_BURST) };
+        let state = |_| ConditionState { checks: 0, is_logged: false, limiter: LogLimiter::with_burst(LOG_BURST) };
         let refusals = [Refusals::default()].into();
         Self { next_check: Time::ZERO, states: ALL.iter().map(state).collect(), refusals, waiting: None }
     }
@@ -61,7 +61,7 @@ impl Monitor {
         }
     }
 
-    /// How long writes have waited while the log stayed at the index `applied`.
+    /// How long writes have been pending while the applied index stayed at `applied`.
     pub(crate) fn commit_wait(&self, now: Time, applied: Index) -> Span {
         self.waiting.filter(|(index, _)| *index == applied).map_or(Span::ZERO, |(_, since)| now.since(since))
     }
@@ -75,7 +75,7 @@ impl Monitor {
         self.refusals.push_back(total);
         let applied = report.status.applied;
         let unchanged = self.waiting.filter(|(index, _)| *index == applied);
-        self.waiting = writes_wait(report).then(|| unchanged.unwrap_or((applied, now)));
+        self.waiting = has_pending_writes(report).then(|| unchanged.unwrap_or((applied, now)));
         self.log(now, report);
     }
 
@@ -104,7 +104,7 @@ impl Monitor {
     }
 }
 
-fn writes_wait(report: &Report) -> bool {
+fn has_pending_writes(report: &Report) -> bool {
     let status = &report.status;
     // A follower may keep an entry of an earlier view for as long as the cluster is idle.
     let has_proposals = status.leader == Some(status.node) && status.last > status.commit_index;

@@ -1,7 +1,7 @@
 //! Creates and formats a data directory in steps that tolerate a crash or power loss after any of them.
 //!
 //! The next attempt starts from the beginning and finds whatever the last one left. Three rules make that work:
-//! - Each step may be repeated.
+//! - Each step is idempotent.
 //! - The names of all directories are durable before an identity exists. A directory may exist although the sync of its
 //!   parent was interrupted, so the parents of existing directories are synced too.
 //! - The identity is written to a temporary file and renamed, so it appears atomically. With it the directory counts as
@@ -18,7 +18,7 @@ use std::{
 /// The temporary name of the identity file.
 pub(super) const UNFINISHED: &str = "identity.new";
 
-/// One step of formatting, which may be repeated.
+/// One idempotent step of formatting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// Creates a directory with this mode, unless it exists. The umask applies.

@@ -53,15 +53,16 @@ impl Owner {
         fs::remove_file(&path).and_then(|()| file.metadata()).is_ok_and(|created| created.uid() == self.user)
     }
 
-    /// Gives a data directory and the files of its member to this owner.
-    pub(crate) fn take_over(self, data: &Path) -> Result<(), DirectoryError> {
+    /// Makes this user the owner of a data directory and of the member's files in it.
+    pub(crate) fn chown_directory(self, data: &Path) -> Result<(), DirectoryError> {
         match self.change_owner(data) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(data, "change the owner of")(error)),
             _ => Ok(()),
         }
     }
 
-    /// The owner can replace names by links meanwhile. So this works through handles, and only on a member's names.
+    /// The owner can replace files with symbolic links meanwhile. So this uses directory handles, and touches only the
+    /// names that a member creates.
     fn change_owner(self, data: &Path) -> io::Result<()> {
         let (user, group) = (Some(Uid::from_raw(self.user)), Some(Gid::from_raw(self.group)));
         let change = |directory: &OwnedFd, name: &str| chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);
@@ -110,7 +111,7 @@ fn nearest(path: &Path) -> Option<(PathBuf, Metadata)> {
     path.ancestors().find_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)))
 }
 
-/// The owner and the permissions that keep this process from `path`.
+/// Describes the owner and the permissions that deny this process access to `path`.
 pub(super) fn explain_denial(path: &Path) -> Option<String> {
     let (path, metadata) = nearest(path)?;
     let (owner, own) = (Owner::of(&metadata), Owner { user: geteuid().as_raw(), group: getegid().as_raw() });

@@ -4,7 +4,7 @@ use super::{formatting::UNFINISHED, *};
 use crate::server;
 use iosdb_core::{
     Configuration, ConfigurationDraft, DiskAction, DiskNonce, JournalOptions,
-    backup::{DISTANCE, RestoredLeases},
+    backup::{RESTORE_GAP, RestoredLeases},
     journal::{self, Journal},
     service::Machine,
 };
@@ -40,8 +40,8 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
     let parent = tempfile::tempdir().unwrap();
     let path = parent.path().join("n0");
     for refused in ["does not exist", "is empty"] {
-        let said = refusal(Directory::open(&path));
-        assert!(said.contains(refused) && said.contains("refuses it with an empty directory"), "{said}");
+        let message = refusal(Directory::open(&path));
+        assert!(message.contains(refused) && message.contains("refuses it with an empty directory"), "{message}");
         drop(make(&path).unwrap());
     }
     drop(make(&path).expect("an interrupted init may be repeated"));
@@ -108,10 +108,10 @@ fn files_are_listed_in_order_and_read_up_to_their_end() {
 /// The steps also create directories above `root`, which belong to the machine and stay. A directory that loses its
 /// name is empty, because names are removed in reverse order.
 fn lose_power(root: &Path, steps: &[Step]) {
-    for (place, step) in steps.iter().enumerate().rev() {
+    for (index, step) in steps.iter().enumerate().rev() {
         let (Step::Make(path, _) | Step::Write(path, _) | Step::Rename(_, path)) = step else { continue };
         let parent = path.parent().unwrap();
-        if !parent.starts_with(root) || steps[place..].contains(&Step::Sync(parent.to_owned())) {
+        if !parent.starts_with(root) || steps[index..].contains(&Step::Sync(parent.to_owned())) {
             continue;
         }
         match step {
@@ -188,17 +188,17 @@ fn the_parent_of_every_directory_made_is_synced() {
             .iter()
             .filter_map(|step| if let Step::Sync(path) = step { Some(path.as_path()) } else { None })
             .collect();
-        for (place, step) in steps.iter().enumerate() {
+        for (index, step) in steps.iter().enumerate() {
             let Step::Make(made, _) = step else { continue };
             let parent = made.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             assert!(synced.contains(parent), "{path}: {steps:?}");
-            assert!(steps[place..].contains(&Step::Sync(parent.to_owned())), "{path}: {steps:?}");
+            assert!(steps[index..].contains(&Step::Sync(parent.to_owned())), "{path}: {steps:?}");
         }
     }
 }
 
 #[test]
-fn a_data_directory_is_its_owners_alone() {
+fn data_directory_has_owner_only_permissions() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("above/n0");
     server::format(&path, N0, &configuration()).unwrap();
@@ -248,7 +248,7 @@ fn a_backup_is_restored_after_an_interruption_and_never_over_data() {
     let mut directory = Directory::open(root.path()).unwrap();
     let genesis = configuration().genesis_hash();
     let (_, recovered) = Journal::open(N0, genesis, JournalOptions::default(), &mut directory).unwrap();
-    assert_eq!((recovered.base.0, recovered.snapshot.is_some()), (DISTANCE, true));
+    assert_eq!((recovered.base.0, recovered.snapshot.is_some()), (RESTORE_GAP, true));
     assert!(Journal::open(N0, genesis + 1, JournalOptions::default(), &mut directory).is_err());
     drop(directory);
     assert!(restore().unwrap_err().to_string().contains("Formatting it would destroy that"));

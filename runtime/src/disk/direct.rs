@@ -1,4 +1,4 @@
-//! Writes past the page cache (`O_DIRECT`): whole blocks from aligned memory.
+//! Direct I/O, which bypasses the page cache (`O_DIRECT`): writes whole blocks from aligned memory.
 //!
 //! The journal appends records where the previous ones ended, usually within a block. So the last block of a group
 //! commit is written again with the next one; its content is kept here for that.
@@ -19,30 +19,30 @@ use std::{fs::File, io, os::unix::fs::FileExt};
 /// Alignment of offsets, lengths and memory. A device with larger blocks refuses the first read.
 const BLOCK: usize = 4096;
 /// Maximum bytes written with one system call.
-const PIECE: usize = 1 << 20;
+const WRITE_MAX: usize = 1 << 20;
 /// Number of partial blocks kept: the end of a segment's records and the end of its id slots.
-const EDGES: usize = 2;
+const PARTIAL_BLOCKS_MAX: usize = 2;
 
 /// A file written in whole blocks.
 #[derive(Debug)]
-pub(super) struct Direct {
+pub(super) struct DirectFile {
     file: File,
     /// The file's length when it was opened, rounded down to whole blocks. Data beyond it is not written here.
     length: u64,
-    buffer: Aligned,
+    buffer: AlignedBuffer,
     /// Offset and content of the blocks in which the last runs ended, newest last.
-    edges: Vec<(u64, [u8; BLOCK])>,
+    partial_blocks: Vec<(u64, [u8; BLOCK])>,
 }
 
-impl Direct {
+impl DirectFile {
     /// Opens a file. Fails if the system or the device does not support `O_DIRECT`.
     pub(super) fn open(folder: &Folder, id: FileId) -> io::Result<Self> {
         let file = open(folder, id)?;
         let length = file.metadata()?.len();
-        let mut buffer = Aligned::new(PIECE);
+        let mut buffer = AlignedBuffer::new(WRITE_MAX);
         // Some devices report unsupported alignment only on the first read or write.
         file.read_at(&mut buffer.bytes()[..BLOCK], 0)?;
-        Ok(Self { file, length: length - length % BLOCK as u64, buffer, edges: Vec::new() })
+        Ok(Self { file, length: length - length % BLOCK as u64, buffer, partial_blocks: Vec::new() })
     }
 
     /// Whether all writes lie within the file's whole blocks.
@@ -50,9 +50,9 @@ impl Direct {
         writes.iter().all(|write| end(write) <= self.length)
     }
 
-    /// Drops the kept blocks, because the file is written in another way.
+    /// Drops the cached partial blocks, because the file is written through the page cache.
     pub(super) fn evict(&mut self) {
-        self.edges.clear();
+        self.partial_blocks.clear();
     }
 
     /// Writes adjacent pieces. `cached` is the same file opened through the page cache, which usually holds the content
@@ -61,8 +61,8 @@ impl Direct {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
         let (first, last) = (begin - begin % BLOCK as u64, end - end % BLOCK as u64);
         let head = if begin > first { self.block(cached, first)? } else { [0; BLOCK] };
-        let mut edge = if end > last { self.block(cached, last)? } else { [0; BLOCK] };
-        self.edges.retain(|(at, _)| !(first..=last).contains(at));
+        let mut partial = if end > last { self.block(cached, last)? } else { [0; BLOCK] };
+        self.partial_blocks.retain(|(at, _)| !(first..=last).contains(at));
 
         let image = self.buffer.bytes();
         let (mut at, mut filled) = (first, (begin - first) as usize);
@@ -70,31 +70,31 @@ impl Direct {
         for (_, bytes) in run {
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let (now, later) = rest.split_at(rest.len().min(PIECE - filled));
+                let (now, later) = rest.split_at(rest.len().min(WRITE_MAX - filled));
                 image[filled..filled + now.len()].copy_from_slice(now);
                 (filled, rest) = (filled + now.len(), later);
-                if filled == PIECE {
+                if filled == WRITE_MAX {
                     self.file.write_all_at(image, at)?;
-                    (at, filled) = (at + PIECE as u64, 0);
+                    (at, filled) = (at + WRITE_MAX as u64, 0);
                 }
             }
         }
         if end > last {
             let (from, within) = ((last - at) as usize, (end - last) as usize);
-            image[filled..from + BLOCK].copy_from_slice(&edge[within..]);
-            edge.copy_from_slice(&image[from..from + BLOCK]);
-            self.edges.push((last, edge));
+            image[filled..from + BLOCK].copy_from_slice(&partial[within..]);
+            partial.copy_from_slice(&image[from..from + BLOCK]);
+            self.partial_blocks.push((last, partial));
             filled = from + BLOCK;
         }
-        if self.edges.len() > EDGES {
-            self.edges.remove(0);
+        if self.partial_blocks.len() > PARTIAL_BLOCKS_MAX {
+            self.partial_blocks.remove(0);
         }
         self.file.write_all_at(&image[..filled], at)
     }
 
     /// The content of a block.
     fn block(&self, cached: &File, at: u64) -> io::Result<[u8; BLOCK]> {
-        if let Some((_, block)) = self.edges.iter().find(|(edge, _)| *edge == at) {
+        if let Some((_, block)) = self.partial_blocks.iter().find(|(partial, _)| *partial == at) {
             return Ok(*block);
         }
         let mut block = [0; BLOCK];
@@ -120,13 +120,13 @@ fn open(_: &Folder, _: FileId) -> io::Result<File> {
 
 /// Memory aligned to [`BLOCK`].
 #[derive(Debug)]
-struct Aligned {
+struct AlignedBuffer {
     memory: Vec<u8>,
     skipped: usize,
     length: usize,
 }
 
-impl Aligned {
+impl AlignedBuffer {
     fn new(length: usize) -> Self {
         let memory = vec![0; length + BLOCK];
         let address = memory.as_ptr().addr();

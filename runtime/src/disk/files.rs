@@ -1,7 +1,7 @@
 //! Performs disk operations on the files of a data directory, as specified by [`DiskAction`].
 
 use super::{
-    direct::Direct,
+    direct::DirectFile,
     health::DiskHealth,
     persistence::Persistence,
     watch::{inode_of, is_linked, is_not_found},
@@ -51,8 +51,8 @@ pub struct Files {
 pub(super) struct OpenFile {
     /// For access through the page cache.
     file: File,
-    /// For writes past the page cache.
-    direct: Option<Direct>,
+    /// For writes that bypass the page cache.
+    direct: Option<DirectFile>,
     /// Device and inode.
     pub(super) inode: (u64, u64),
 }
@@ -98,13 +98,13 @@ impl Files {
         }
     }
 
-    /// Performs an operation. `Err` means a transient error: repeat the same operation until it succeeds. To the core
+    /// Performs an operation. `Err` means a transient error: retry the same operation until it succeeds. To the core
     /// this looks like a slow disk.
     ///
-    /// *Why a repetition is safe.* An operation is repeated as a whole: all its data is written and synced again. So a
+    /// *Why a retry is safe.* An operation is retried as a whole: all its data is written and synced again. So a
     /// successful sync covers all of it, including what a failed sync dropped from the page cache. All data that the
     /// journal relies on was synced before, and a file has only one operation at a time. An I/O error is different: it
-    /// may have damaged existing data, so it is never repeated.
+    /// may have damaged existing data, so it is never retried.
     pub(super) fn attempt(&self, action: &DiskAction) -> Result<DiskResult, Storage> {
         if let DiskAction::Read { file, offset, length } = action {
             return Ok(self.read(*file, *offset, *length));
@@ -321,7 +321,7 @@ impl Files {
         if self.persistence != Persistence::Direct || direct_refused {
             return Ok(OpenFile { file, direct: None, inode });
         }
-        let direct = Direct::open(&self.folder, id);
+        let direct = DirectFile::open(&self.folder, id);
         if let Err(error) = &direct {
             self.health.state().direct_refused = true;
             tracing::warn!(
@@ -348,7 +348,7 @@ impl OpenFile {
         match &mut self.direct {
             Some(direct) if direct.has_room_for(writes) => runs.try_for_each(|run| direct.write_run(&self.file, run)),
             direct => {
-                direct.iter_mut().for_each(Direct::evict);
+                direct.iter_mut().for_each(DirectFile::evict);
                 runs.try_for_each(|run| write_run(&mut self.file, run))
             }
         }

@@ -11,33 +11,33 @@ use std::{
     },
 };
 
-/// How long a disk is reported as full after an operation failed for lack of space. Blocked operations are repeated
-/// more often.
+/// How long a disk is reported as full after an operation failed for lack of space. Blocked operations are retried more
+/// often.
 const FULL_FOR: Span = Span::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {
-    state: Mutex<State>,
-    /// Whether `State::blocked` is set. Checked before every write, without taking the lock.
+    state: Mutex<HealthState>,
+    /// Whether `HealthState::blocked` is set. Checked before every write, without taking the lock.
     blocked: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(super) struct HealthState {
     /// Files open for writing, most recently used last.
     pub(super) open: Vec<(FileId, OpenFile)>,
     /// The system refused `O_DIRECT`, so writes go through the page cache.
     pub(super) direct_refused: bool,
     /// All files that must exist.
     pub(super) names: BTreeSet<FileId>,
-    /// Why no write is possible at all, as seen by the watch.
+    /// Why all writes are blocked, according to the watcher thread.
     pub(super) blocked: Option<Storage>,
-    /// By file, the operations being repeated and why they fail.
+    /// The cause of the failure, for each file with an operation that is being retried.
     pub(super) refused: BTreeMap<FileId, Storage>,
-    /// When an operation was last given up for lack of space.
+    /// When an operation last failed for lack of space.
     pub(super) full_at: Option<Time>,
-    /// When the watch last checked the directory.
+    /// When the watcher thread last checked the directory.
     checked_at: Time,
     pub(super) failed_reads: LogLimiter,
 }
@@ -45,14 +45,14 @@ pub(super) struct State {
 impl DiskHealth {
     /// The state of a directory with these files.
     pub(super) fn new(names: BTreeSet<FileId>) -> Self {
-        Self { state: Mutex::new(State { names, ..State::default() }), blocked: AtomicBool::new(false) }
+        Self { state: Mutex::new(HealthState { names, ..HealthState::default() }), blocked: AtomicBool::new(false) }
     }
 
-    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+    pub(super) fn state(&self) -> MutexGuard<'_, HealthState> {
         self.state.lock().expect("nothing that holds this lock panics")
     }
 
-    /// All files that must exist. For those open and not in use at the moment, with device and inode.
+    /// All files that must exist, with the device and inode of those that are open and idle.
     pub(super) fn files(&self) -> Vec<(FileId, Option<(u64, u64)>)> {
         let state = self.state();
         let inode = |id| state.open.iter().find(|(open, _)| *open == id).map(|(_, file)| file.inode);
@@ -64,7 +64,7 @@ impl DiskHealth {
         self.state().names.contains(&id)
     }
 
-    /// Records the result of a check by the watch. Returns whether writes became blocked or unblocked.
+    /// Records the result of a check by the watcher thread. Returns whether writes became blocked or unblocked.
     pub(super) fn record_check(&self, now: Time, blocked: Option<Storage>) -> bool {
         let was_blocked = self.blocked.swap(blocked.is_some(), Ordering::AcqRel);
         let mut state = self.state();
@@ -86,7 +86,7 @@ impl DiskHealth {
     }
 }
 
-impl State {
+impl HealthState {
     fn storage(&self, now: Time) -> Storage {
         let full = self.full_at.filter(|at| now.since(*at) < FULL_FOR).map(|_| Storage::Full);
         self.blocked.as_ref().or(self.refused.values().next()).cloned().or(full).unwrap_or_default()

@@ -5,8 +5,8 @@
 //! zeros takes hundreds of times as long as a group commit, and acknowledgements must not wait for it. While an
 //! operation on a file is outstanding, the next one on that file goes to the same worker, so they stay in order.
 //!
-//! Some errors are transient, such as a read-only file system or a lack of open files. A worker repeats such
-//! an operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, hands
+//! Some errors are transient, such as a read-only file system or a lack of open files. A worker retries such an
+//! operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, transfers
 //! leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
 //!
 //! The event loop never performs an operation itself, although that would save tens of microseconds. With a disk that
@@ -44,12 +44,12 @@ use std::{
 };
 use watch::{Watch, has_stalled};
 
-/// Pause before a refused operation is repeated.
+/// Delay before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 type Job = (OpId, DiskAction);
 /// The result of an operation, and for a group commit its duration.
-type Done = (OpId, DiskResult, Option<Span>);
+type Completion = (OpId, DiskResult, Option<Span>);
 
 /// The workers of a data directory and their outstanding operations.
 ///
@@ -58,7 +58,7 @@ type Done = (OpId, DiskResult, Option<Span>);
 pub(crate) struct Disk {
     journal: Worker,
     other: Worker,
-    done: Receiver<Done>,
+    done: Receiver<Completion>,
     outstanding: Vec<(OpId, FileId, WorkerName)>,
     health: Arc<DiskHealth>,
     times: SyncTimes,
@@ -110,7 +110,7 @@ impl Disk {
         })
     }
 
-    /// Whether all writes are blocked, and repeated until the data directory accepts them.
+    /// Whether all writes are blocked, and retried until the data directory accepts them.
     pub fn is_blocked(&self) -> bool {
         self.health.is_blocked()
     }
@@ -186,7 +186,7 @@ fn is_group_commit(action: &DiskAction) -> bool {
 }
 
 impl Worker {
-    fn start(name: &str, files: Files, finished: Sender<Done>, waker: Arc<Waker>) -> io::Result<Self> {
+    fn start(name: &str, files: Files, finished: Sender<Completion>, waker: Arc<Waker>) -> io::Result<Self> {
         let (jobs, queue) = channel::<Job>();
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             let mut clock = Clock::default();
@@ -206,7 +206,7 @@ impl Worker {
     }
 }
 
-/// Repeats an operation until the system accepts it. Further jobs are collected in `waiting` meanwhile. Returns `None`
+/// Retries an operation until the system accepts it. Further jobs are collected in `waiting` meanwhile. Returns `None`
 /// if the worker has to end.
 fn perform_until_accepted(
     files: &Files,

@@ -13,8 +13,8 @@ pub enum Persistence {
     /// Files opened with `O_DSYNC`, so that every write returns when it is durable. This saves a system call, but a
     /// group commit that writes in two places waits twice.
     Odsync,
-    /// Whole blocks written with `O_DIRECT`, past the page cache, then `fdatasync` to flush the disk's own cache. Where
-    /// the file system refuses `O_DIRECT`, like [`Persistence::Dsync`].
+    /// Whole blocks written with `O_DIRECT`, bypassing the page cache, then `fdatasync` to flush the disk's own cache.
+    /// Where the file system refuses `O_DIRECT`, like [`Persistence::Dsync`].
     Direct,
     /// No sync: a power loss may lose acknowledged writes. A crash of the process loses nothing.
     None,

@@ -21,9 +21,9 @@ pub struct SyncTimes {
     windows: [[u64; BOUNDS_US.len() + 1]; 2],
     /// Longest duration in the previous window and in this one.
     longest_us: [u64; 2],
-    /// Whether one was slow since the last [`SyncTimes::expire`].
+    /// Whether a group commit was slow since the last [`SyncTimes::expire`].
     was_slow: bool,
-    /// When that was last found.
+    /// When [`SyncTimes::expire`] last saw a slow group commit.
     slow_at: Time,
 }
 
@@ -40,7 +40,7 @@ impl SyncTimes {
         }
     }
 
-    /// Starts the percentile anew if only old group commits make it slow. On a quiet member they would stay for days.
+    /// Resets the percentile if only old group commits make it slow. On an idle member they would count for days.
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
             self.slow_at = now;

@@ -10,7 +10,7 @@
 //! write (overlayfs). The second rule needs both paths to fail. If the directory or one above it is renamed, the system
 //! reports the new path (`/proc/self/fd`), and a bind mount shows the same inode. If the file system is unmounted
 //! lazily, or another is mounted over it, the reported path leads elsewhere. Errors unrelated to names (no permission,
-//! no `/proc`, no memory) decide nothing.
+//! no `/proc`, no memory) are ignored.
 //!
 //! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
 //! time of the directory, which waits while the file system is frozen, and every fifth syncs it, which waits for the
@@ -78,7 +78,7 @@ impl Watch {
 impl Watcher {
     /// Checks once. Returns whether writes became blocked or unblocked.
     fn check(&mut self) -> bool {
-        // Errors decide nothing here: the checks below and the real writes report their causes.
+        // Errors are ignored here: the checks below and the real writes report their causes.
         let _ = self.probe();
         let gone =
             missing_file(&self.folder, &self.health).or_else(|| find_replacement(&self.path, self.folder.handle()));
@@ -98,7 +98,7 @@ impl Watcher {
     }
 }
 
-/// Describes the first file that has lost its name, if any.
+/// Describes the first file that was deleted or replaced, if any.
 fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
     health.files().into_iter().find_map(|(id, inode)| {
         let what = match folder.stat(id) {

@@ -14,11 +14,11 @@ pub(super) struct Check {
 pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
     // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
-    let runs = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
-    let hears = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
-    let recovers = *leader == Some(*node) && *role == Role::Recovering;
+    let is_running = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
+    let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
+    let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
     let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
-    let silent = leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
+    let no_link = leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
     let disk = [
         conditions::DATA_DIRECTORY_GONE,
         conditions::DISK_FULL,
@@ -28,9 +28,9 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
         conditions::OUT_OF_RESOURCES,
     ];
     [
-        check("running", runs && !recovers, format!("the node is {role}")),
+        check("running", is_running && !is_recovering, format!("the node is {role}")),
         check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
-        check("leader-heard", hears && leader.is_some(), silent),
+        check("leader-heard", reaches_leader && leader.is_some(), no_link),
         none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
         none_of(report, "writable", &disk),
         none_of(report, "committing", &[conditions::COMMITS_STALLED]),

@@ -23,12 +23,12 @@ use iosdb_store::text;
 pub(super) struct Command {
     pub(super) access: Access,
     pub(super) payload: Bytes,
-    pub(super) form: Form,
+    pub(super) form: ReplyFormat,
 }
 
 /// How to show the reply of the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Form {
+pub(super) enum ReplyFormat {
     /// As text, like the command line. The request is needed to understand the reply.
     Text(Bytes),
     /// The value that was read, as the plain body.
@@ -50,7 +50,7 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     if request.method() == Method::HEAD && access == Access::Write {
         return Err(Response::text(405, "HEAD must not change anything").with("Allow", "GET, POST"));
     }
-    Ok(Command { access, form: Form::Text(payload.clone()), payload })
+    Ok(Command { access, form: ReplyFormat::Text(payload.clone()), payload })
 }
 
 /// Parses a command line from the body, or the words of one command from the path. Path words are already separate, so
@@ -74,18 +74,18 @@ fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
 }
 
 /// The response for the outcome of a command.
-pub(super) fn answer(outcome: &Outcome, form: &Form) -> Response {
+pub(super) fn answer(outcome: &Outcome, form: &ReplyFormat) -> Response {
     match outcome {
         Outcome::Done { revision, reply } => match form {
-            Form::Text(request) => {
+            ReplyFormat::Text(request) => {
                 let (status, text) = match text::format_reply(request, reply) {
                     Ok(text) => (200, text),
                     Err(text) => (500, text),
                 };
                 Response::text(status, String::from_utf8_lossy(&text)).with("Ios-Revision", revision)
             }
-            Form::Value => keys::value(reply),
-            Form::Written => keys::written(*revision, reply),
+            ReplyFormat::Value => keys::value(reply),
+            ReplyFormat::Written => keys::written(*revision, reply),
         },
         Outcome::NotDone { why } => {
             let status = match why {
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn c3_one_line_end_is_a_line_end_and_no_data() {
+    fn c3_trailing_newline_is_stripped() {
         for end in ["", "\n", "\r\n"] {
             assert_eq!(post(&format!("update C 1{end}")), line("update C 1"), "{end:?}");
         }

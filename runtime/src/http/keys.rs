@@ -12,7 +12,7 @@
 //! would be worse.
 
 use super::{
-    command::{Command, Form},
+    command::{Command, ReplyFormat},
     response::Response,
 };
 use bytes::Bytes;
@@ -37,13 +37,13 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
         percent_decoded(name).ok_or_else(|| Response::text(400, "the name is not percent-encoded; write % as %25"))?;
     let create;
     let (operation, form) = match *request.method() {
-        Method::GET | Method::HEAD => (Operation::get(&key), Form::Value),
-        Method::DELETE => (Operation::delete(&key), Form::Written),
+        Method::GET | Method::HEAD => (Operation::get(&key), ReplyFormat::Value),
+        Method::DELETE => (Operation::delete(&key), ReplyFormat::Written),
         Method::PUT if request.headers().contains_key("if-none-match") => {
             create = Transaction::compare_and_set(&key, None, request.body());
-            (create.operation(), Form::Written)
+            (create.operation(), ReplyFormat::Written)
         }
-        Method::PUT => (Operation::put(&key, request.body()), Form::Written),
+        Method::PUT => (Operation::put(&key, request.body()), ReplyFormat::Written),
         _ => return Err(Response::text(405, "a key is read, written or deleted").with("Allow", METHODS)),
     };
     let access = if operation.writes() { Access::Write } else { Access::Read };
@@ -116,13 +116,13 @@ mod tests {
         command.map(|command| command.payload).map_err(|response| response.status)
     }
 
-    fn asks(operation: Operation<'_>) -> Result<Bytes, u16> {
+    fn encoded(operation: Operation<'_>) -> Result<Bytes, u16> {
         Ok(encode(&[operation]).unwrap())
     }
 
     #[test]
     fn names_and_values_are_any_bytes() {
-        let put = |key| asks(Operation::put(key, b"\r\n"));
+        let put = |key| encoded(Operation::put(key, b"\r\n"));
         for (path, key) in [
             ("/keys/a", &b"a"[..]),
             ("/keys/a/b%2Fc//", b"a/b/c//"),
@@ -130,13 +130,13 @@ mod tests {
             ("/keys/%E2%82%AC%3F%25", "\u{20ac}?%".as_bytes()),
         ] {
             assert_eq!(read("PUT", path, ""), put(key), "{path}");
-            assert_eq!(read("GET", path, ""), asks(Operation::get(key)), "{path}");
-            assert_eq!(read("DELETE", path, ""), asks(Operation::delete(key)), "{path}");
+            assert_eq!(read("GET", path, ""), encoded(Operation::get(key)), "{path}");
+            assert_eq!(read("DELETE", path, ""), encoded(Operation::delete(key)), "{path}");
         }
     }
 
     #[test]
-    fn a_name_that_is_missing_or_cut_short_writes_nothing() {
+    fn missing_or_truncated_name_writes_nothing() {
         for path in ["/keys/", "/keys/a?b", "/keys/%", "/keys/100%"] {
             assert_eq!(read("PUT", path, ""), Err(400), "{path}");
         }
@@ -144,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_is_kept_or_refused() {
+    fn preconditions_are_enforced_or_refused() {
         let create = Transaction::compare_and_set(b"a", None, b"\r\n");
-        assert_eq!(read("PUT", "/keys/a", "If-None-Match: *"), asks(create.operation()));
+        assert_eq!(read("PUT", "/keys/a", "If-None-Match: *"), encoded(create.operation()));
         for (method, condition) in [
             ("PUT", "If-None-Match: \"7\""),
             ("PUT", "If-Match: \"7\""),

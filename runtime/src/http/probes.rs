@@ -1,6 +1,7 @@
 //! `/readyz` and `/livez` in etcd's form: all checks, or one by `/readyz/NAME`, with `?verbose` and `?exclude=NAME`.
 //!
-//! Each check of etcd stands for a group of the checks in [`checks::readiness`], so that its probes work unchanged.
+//! Each check of etcd stands for a group of the checks in [`checks::readiness`], so that probes written for etcd work
+//! unchanged.
 
 use super::{
     checks::{self, Check},
@@ -14,7 +15,7 @@ const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
 
-/// The check of etcd that fails if this one does. A member that answers at all serves serializable reads.
+/// The check of etcd that includes this check. A member that responds always serves serializable reads.
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {
@@ -39,11 +40,11 @@ pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
         || (is_local && [LINEARIZABLE_READ, NON_LEARNER].contains(&name))
 }
 
-/// The checks of readiness that the query excludes neither by their names nor by those of their groups.
+/// The readiness checks that the query does not exclude, by name or by group.
 pub(super) fn included(uri: &Uri, report: &Report) -> Vec<Check> {
-    let is_in =
+    let is_included =
         |check: &Check| !group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
-    checks::readiness(report).into_iter().filter(is_in).collect()
+    checks::readiness(report).into_iter().filter(is_included).collect()
 }
 
 /// Whether a path is `page` or one below it.
@@ -52,7 +53,7 @@ pub(super) fn is_below(path: &str, page: &str) -> bool {
 }
 
 pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
-    let of_etcd = |own: &[Check]| {
+    let etcd_checks = |own: &[Check]| {
         [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
             let mut members = own.iter().filter(|check| group(check, report) == Some(name));
             Check { name, failed: members.find_map(|check| check.failed.clone()) }
@@ -60,24 +61,24 @@ pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
     };
     if let Some(name) = uri.path().strip_prefix("/readyz/") {
         let own = checks::readiness(report);
-        return one(uri, name, of_etcd(&own).into_iter().chain(own).collect());
+        return single_check(uri, name, etcd_checks(&own).into_iter().chain(own).collect());
     }
     let own = included(uri, report);
-    let groups = of_etcd(&own).into_iter().filter(|check| !is_excluded(uri, check.name));
+    let groups = etcd_checks(&own).into_iter().filter(|check| !is_excluded(uri, check.name));
     respond(uri, &groups.collect::<Vec<_>>(), &own)
 }
 
 pub(super) fn livez(uri: &Uri) -> Response {
     let mut checks = vec![Check { name: SERIALIZABLE_READ, failed: None }];
     if let Some(name) = uri.path().strip_prefix("/livez/") {
-        return one(uri, name, checks);
+        return single_check(uri, name, checks);
     }
     checks.retain(|check| !is_excluded(uri, check.name));
     respond(uri, &[], &checks)
 }
 
 /// The result of the check with this name. As in etcd, it cannot be excluded.
-fn one(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
+fn single_check(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
     let names: Vec<&str> = checks.iter().map(|check| check.name).collect();
     match checks.into_iter().find(|check| check.name == name) {
         Some(check) => respond(uri, &[], &[check]),
@@ -85,7 +86,7 @@ fn one(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
     }
 }
 
-/// The verdict on `checks`. The `groups` are only listed.
+/// The response for `checks`. The `groups` are only listed, and do not affect the status.
 fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
     let failed: Vec<&str> = checks.iter().filter(|check| check.failed.is_some()).map(|check| check.name).collect();
     let (status, verdict) = match failed.is_empty() {

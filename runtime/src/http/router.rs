@@ -1,7 +1,7 @@
 //! Answers the HTTP requests that the gateway does not serve itself, whether they came by HTTP/1.1 or HTTP/2.
 
 use super::{
-    command::{self, Form},
+    command::{self, ReplyFormat},
     pages::{self, Route},
     response::Response,
 };
@@ -10,7 +10,7 @@ use crate::{
     seam::Diagnostics,
 };
 use http::Uri;
-use iosdb_core::{Span, Time, client::Ask, message::ReadMode, service::Access};
+use iosdb_core::{Span, Time, client::ExecutionMode, message::ReadMode, service::Access};
 use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -22,7 +22,7 @@ pub(crate) struct Router {
     participant_read: bool,
     version: Version,
     /// The form of the response to each command that has no outcome yet.
-    commands: BTreeMap<HttpRequestId, Form>,
+    commands: BTreeMap<HttpRequestId, ReplyFormat>,
     /// Requests that wait for [`Router::render_pages`].
     pages: Vec<(HttpRequestId, Uri)>,
     metrics: Registry,
@@ -63,12 +63,12 @@ impl Router {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
                 Route::Render => self.pages.push((id, request.uri().clone())),
                 Route::Execute(command) => {
-                    let ask = match command.access {
-                        Access::Read if follows && self.participant_read => Ask::Read(ReadMode::Participant),
+                    let execution_mode = match command.access {
+                        Access::Read if follows && self.participant_read => ExecutionMode::Read(ReadMode::Participant),
                         access => access.into(),
                     };
                     self.commands.insert(id, command.form);
-                    gateway.execute(now, id, ask, command.payload, now + COMMAND_TIMEOUT);
+                    gateway.execute(now, id, execution_mode, command.payload, now + COMMAND_TIMEOUT);
                 }
             }
         }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Options, Time, View,
     message::PeerMessage,
-    wire::{ECHO, Encoded, Encoder, FrameError, LinkReader, Outbox, Received},
+    wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, PIECE_ACK, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 const UNSENT_MAX: usize = 16 << 20;
 
 /// An event for the node.
-pub(super) enum Arrival {
+pub(super) enum LinkEvent {
     Message(PeerMessage),
     /// Bulk data moves on the link, and more is under way.
     Transferring,
@@ -40,8 +40,8 @@ impl PeerStream {
         has_room
     }
 
-    /// Sends any peer message to a client before its connection is closed. The kind of the frame tells it that this is
-    /// the wrong port, and not a member that is down behind a proxy.
+    /// Sends any peer message to a client before its connection is closed. The kind of the frame shows the client that
+    /// this is the wrong port, and not a member that is down behind a proxy.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -73,14 +73,14 @@ impl PeerStream {
         }
     }
 
-    /// Reads at most one iteration's share, and appends the events in it to `arrivals`. A peer that is not
-    /// `identified` must begin with a message, so that a stranger gets no echoes to pile up here.
+    /// Reads at most one iteration's share, and appends the events in it to `arrivals`. A peer that is not `identified`
+    /// must begin with a message, so that an unknown sender cannot fill the send queue with echo frames.
     pub(super) fn read(
         &mut self,
         now: Time,
         mut identified: bool,
         buffer: &mut ReadBuffer,
-        arrivals: &mut Vec<Arrival>,
+        arrivals: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox } = self;
         let (mut echoes, mut is_reported) = (0, false);
@@ -89,28 +89,28 @@ impl PeerStream {
                 let is_transferring = match received {
                     Received::Message(message) => {
                         identified = true;
-                        arrivals.push(Arrival::Message(message));
+                        arrivals.push(LinkEvent::Message(message));
                         false
                     }
                     _ if !identified => return Err(StreamError::Frame(FrameError::Piece)),
-                    Received::Piece { wants_echo, has_backlog } => {
-                        echoes += usize::from(wants_echo);
+                    Received::Piece { wants_ack, has_backlog } => {
+                        echoes += usize::from(wants_ack);
                         if has_backlog {
                             outbox.peer_has_backlog(now);
                         }
                         has_backlog
                     }
-                    Received::Echo => outbox.echoed(now),
+                    Received::Ack => outbox.acked(now),
                 };
                 if is_transferring && !std::mem::replace(&mut is_reported, true) {
-                    arrivals.push(Arrival::Transferring);
+                    arrivals.push(LinkEvent::Transferring);
                 }
             }
             Ok(())
         });
-        // An honest peer waits for its echoes, so only one that reads nothing can exceed the bound.
+        // A correct peer waits for its echoes, so only one that reads nothing can exceed the bound.
         if self.pipe.queued() < 4 * UNSENT_MAX {
-            (0..echoes).for_each(|_| self.pipe.push(Encoded::Piece(&ECHO)));
+            (0..echoes).for_each(|_| self.pipe.push(Encoded::Piece(&PIECE_ACK)));
             self.release(now);
         }
         read

@@ -1,15 +1,14 @@
 //! Links to the other members and to learners: one TCP connection per pair.
 //!
 //! ```text
-//! connecting side  Dialling --established--> Up --lost--> (pause, doubling) --> Dialling
+//! connecting side  Dialing --established--> Up --lost--> (backoff) --> Dialing
 //! listening side   Unidentified --first frame: Hello--> Up --lost--> wait for the peer to connect again
-//! ```
-//! The member with the higher id connects first. After a second without a link the other one tries too, because it may
-//! be the only one that knows an address: its peer has moved, or does not know of it yet.
+//! ``` The member with the higher id connects first. After a second without a link the other member dials too, because
+//! it may be the only one that knows an address: its peer has moved, or does not know of it yet.
 //!
-//! A new connection from a peer replaces the old one: the peer knows better that the old one is dead. The core checks
+//! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
 //! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
-//! keeps its sender.
+//! never changes its sender.
 //!
 //! *Bounds.* Both lanes of a link ([`PeerStream`]) have a bounded queue. A message that does not fit is dropped and
 //! counted, and the link stays up: the protocol tolerates loss, whereas a reconnect would lose the whole queue and cost
@@ -17,7 +16,7 @@
 //! incomplete frame of each lane is kept.
 
 use super::{
-    peer_stream::{Arrival, PeerStream},
+    peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
 };
 use crate::{
@@ -46,7 +45,7 @@ use std::{
 /// Maximum number of accepted connections without a Hello. A further one replaces the oldest: members send their Hello
 /// at once, so a flood of other connections cannot keep them out.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
-/// Maximum number of links to peers that are no members. Any stranger may claim to be a learner.
+/// Maximum number of links to non-members. Any sender may claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
 /// A connection without a Hello is closed after this time.
 const HELLO_TIMEOUT: Span = Span::secs(5);
@@ -54,9 +53,9 @@ const HELLO_TIMEOUT: Span = Span::secs(5);
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
 /// A peer that acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit of one attempt to connect.
+/// The timeout of one connection attempt.
 const CONNECT_TIMEOUT: Span = Span::secs(2);
-/// The first pause between attempts to connect. Pauses double up to [`BACKOFF_MAX`].
+/// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Span = Span::millis(20);
 const BACKOFF_MAX: Span = Span::millis(1000);
 
@@ -72,7 +71,7 @@ pub(crate) struct Peers {
     ready: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
     unsent: Vec<u64>,
-    /// A lower bound of all deadlines. Changes only move it forward in time; when it passes, it is computed anew.
+    /// A lower bound of all deadlines. It is recomputed when it passes.
     due: Time,
     /// By peer, the connection that carries its messages.
     up: BTreeMap<NodeId, u64>,
@@ -80,7 +79,7 @@ pub(crate) struct Peers {
     names: Resolver<NodeId>,
     io_batch: IoBatch,
     /// Messages of the connection being read. The buffer is kept to reuse its memory.
-    received: Vec<Arrival>,
+    received: Vec<LinkEvent>,
     dropped: Counter,
     reachability: Reachability,
     unidentified_closed: LogLimiter,
@@ -89,7 +88,7 @@ pub(crate) struct Peers {
 
 struct Socket {
     stream: PeerStream,
-    stage: Stage,
+    state: LinkState,
     /// Whether it is in `Peers::ready`.
     ready: bool,
     /// Whether it is in `Peers::unsent`.
@@ -97,20 +96,20 @@ struct Socket {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
-    Dialling { peer: NodeId, until: Time },
-    Unidentified { until: Time },
+enum LinkState {
+    Dialing { peer: NodeId, deadline: Time },
+    Unidentified { deadline: Time },
     Up { peer: NodeId },
 }
 
 /// State of the connection attempts to one peer.
 struct Dial {
-    /// Attempts take them in rotation. Never empty.
+    /// Attempts use these addresses round-robin. Never empty.
     addresses: Vec<Address>,
     /// Target of the last attempt, once its name was resolved.
     tried: Option<SocketAddr>,
     attempts: usize,
-    pause: Span,
+    backoff: Span,
     /// Time of the next attempt; `None` while a connection exists or an attempt is under way.
     next_at: Option<Time>,
 }
@@ -140,21 +139,20 @@ impl Peers {
             up: BTreeMap::new(),
             dials: BTreeMap::new(),
             names: Resolver::new(waker.clone()),
-            io_batch: IoBatch::of(2),
+            io_batch: IoBatch::with_min(2),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             reachability: Reachability::default(),
             unidentified_closed: LogLimiter::default(),
             setup_failures: LogLimiter::default(),
         };
-        peers.follow(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
+        peers.set_members(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
         peers
     }
 
-    /// From now on connects to these members, at the given addresses and at those of the configuration file. Without a
-    /// vote, a disk may be far behind in the log, so it connects to the other members of the file too. Links that are
-    /// up stay.
-    pub(crate) fn follow(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
+    /// Sets the members to dial, at the given addresses and at those of the configuration file. A learner may be far
+    /// behind in the log, so it also dials the other members in the file. Established links stay.
+    pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, votes: bool) {
         let members_now: NodeSet = members.keys().copied().filter(|peer| *peer != self.me).collect();
         let further: NodeSet = self.listed.keys().copied().filter(|peer| !votes && *peer != self.me).collect();
         let mut before = std::mem::take(&mut self.dials);
@@ -175,11 +173,11 @@ impl Peers {
                 let first_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
                 let (tried, next_at) = before.remove(&peer).map_or((None, Some(first_at)), |it| (it.tried, it.next_at));
                 let next_at = next_at.filter(|_| !is_up);
-                self.dials.insert(peer, Dial { addresses, tried, attempts: 0, pause: BACKOFF_MIN, next_at });
+                self.dials.insert(peer, Dial { addresses, tried, attempts: 0, backoff: BACKOFF_MIN, next_at });
             }
         }
         if !votes {
-            // It cannot tell which of the members that it knows still exist.
+            // A learner cannot tell which of its known members still exist.
             self.reachability.retain(NodeSet::EMPTY);
         }
         self.due = Time::ZERO;
@@ -190,13 +188,13 @@ impl Peers {
         &mut self.listener
     }
 
-    /// Takes note that the poll reported waiting connections.
+    /// Records that the poll reported waiting connections.
     pub(crate) fn listener_ready(&mut self) {
         self.listener.ready();
         self.due = Time::ZERO;
     }
 
-    /// Takes note of an event of one connection.
+    /// Records a readiness event of one connection.
     pub(crate) fn ready(&mut self, number: u64, event: &Event) {
         if let Some(socket) = self.sockets.get_mut(number) {
             socket.stream.pipe.ready(event);
@@ -228,7 +226,7 @@ impl Peers {
         (self.due < Time::NEVER).then_some(self.due)
     }
 
-    /// Accepts, connects, reads, and closes connections whose time is over. Inputs for the core are appended to
+    /// Accepts, connects, reads, and closes connections that have timed out. Inputs for the core are appended to
     /// `inputs`.
     pub(crate) fn turn(
         &mut self,
@@ -257,14 +255,14 @@ impl Peers {
         let deadlines = [self.listener.deadline(), self.reachability.deadline()];
         self.due = deadlines.into_iter().flatten().min().unwrap_or(Time::NEVER);
         for (number, socket) in self.sockets.iter_mut() {
-            match socket.stage {
-                Stage::Dialling { until, .. } | Stage::Unidentified { until } if until > now => {
-                    self.due = self.due.min(until);
+            match socket.state {
+                LinkState::Dialing { deadline, .. } | LinkState::Unidentified { deadline } if deadline > now => {
+                    self.due = self.due.min(deadline);
                 }
-                Stage::Dialling { .. } | Stage::Unidentified { .. } => {
+                LinkState::Dialing { .. } | LinkState::Unidentified { .. } => {
                     list_once(&mut self.ready, &mut socket.ready, number);
                 }
-                Stage::Up { .. } => {}
+                LinkState::Up { .. } => {}
             }
         }
         for at in self.dials.values().filter_map(|dial| dial.next_at) {
@@ -315,8 +313,8 @@ impl Peers {
 
     fn accept(&mut self, now: Time, registry: &Registry, inputs: &mut VecDeque<Input>) {
         for (pipe, address) in self.listener.accept(now) {
-            let unidentified = self.sockets.iter_mut().filter_map(|(number, socket)| match socket.stage {
-                Stage::Unidentified { until } => Some((until, number)),
+            let unidentified = self.sockets.iter_mut().filter_map(|(number, socket)| match socket.state {
+                LinkState::Unidentified { deadline } => Some((deadline, number)),
                 _ => None,
             });
             let unidentified: Vec<(Time, u64)> = unidentified.collect();
@@ -324,8 +322,8 @@ impl Peers {
                 let (_, oldest) = unidentified.into_iter().min().expect("there are some");
                 self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
             }
-            let stage = Stage::Unidentified { until: now + HELLO_TIMEOUT };
-            if let Err(error) = self.adopt(pipe, stage, registry)
+            let state = LinkState::Unidentified { deadline: now + HELLO_TIMEOUT };
+            if let Err(error) = self.adopt(pipe, state, registry)
                 && let Some(suppressed) = self.setup_failures.record(now)
             {
                 tracing::warn!(%address, %error, suppressed, "could not set up a connection to the peer port");
@@ -333,11 +331,11 @@ impl Peers {
         }
     }
 
-    fn adopt(&mut self, pipe: Pipe, stage: Stage, registry: &Registry) -> io::Result<()> {
+    fn adopt(&mut self, pipe: Pipe, state: LinkState, registry: &Registry) -> io::Result<()> {
         let number = self.sockets.next_key();
         let mut stream = PeerStream::new(pipe, &self.options);
         stream.pipe.register(registry, Source::Peer(number).token())?;
-        self.sockets.insert(Socket { stream, stage, ready: false, unsent: false });
+        self.sockets.insert(Socket { stream, state, ready: false, unsent: false });
         Ok(())
     }
 
@@ -354,14 +352,14 @@ impl Peers {
                     let address = *address;
                     self.connect(now, peer, &[address], registry);
                 }
-                Address::Named(name) => self.names.ask(peer, name),
+                Address::Named(name) => self.names.start(peer, name),
             }
         }
     }
 
     /// Connects to the peers whose names were resolved.
     fn dial_resolved(&mut self, now: Time, registry: &Registry) {
-        while let Some((name, peers, found)) = self.names.found() {
+        while let Some((name, peers, found)) = self.names.next_result() {
             match found {
                 Ok(addresses) => peers.into_iter().for_each(|peer| self.connect(now, peer, &addresses, registry)),
                 Err(error) => {
@@ -375,14 +373,14 @@ impl Peers {
     fn connect(&mut self, now: Time, peer: NodeId, addresses: &[SocketAddr], registry: &Registry) {
         // The member may have been removed while its name was resolved.
         let Some(dial) = self.dials.get_mut(&peer) else { return };
-        // If a name has several addresses, attempts take them in rotation.
+        // If a name has several addresses, attempts use them round-robin.
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
         dial.tried = Some(address);
         let begun = TcpStream::connect(address);
-        let until = now + CONNECT_TIMEOUT;
-        self.due = self.due.min(until);
+        let deadline = now + CONNECT_TIMEOUT;
+        self.due = self.due.min(deadline);
         if let Err(error) =
-            begun.and_then(|socket| self.adopt(Pipe::new(socket), Stage::Dialling { peer, until }, registry))
+            begun.and_then(|socket| self.adopt(Pipe::new(socket), LinkState::Dialing { peer, deadline }, registry))
         {
             self.dial_failed(now, peer, &error.to_string());
         }
@@ -403,9 +401,9 @@ impl Peers {
 
     fn retry(&mut self, now: Time, peer: NodeId) {
         if let Some(dial) = self.dials.get_mut(&peer) {
-            let at = now + if peer < self.me { dial.pause } else { BACKOFF_MAX };
+            let at = now + if peer < self.me { dial.backoff } else { BACKOFF_MAX };
             dial.next_at = Some(at);
-            dial.pause = dial.pause.times(2).min(BACKOFF_MAX);
+            dial.backoff = dial.backoff.times(2).min(BACKOFF_MAX);
             self.due = self.due.min(at);
         }
     }
@@ -414,23 +412,23 @@ impl Peers {
     fn advance(&mut self, now: Time, number: u64, read_buffer: &mut ReadBuffer, inputs: &mut VecDeque<Input>) {
         let Some(socket) = self.sockets.get_mut(number) else { return };
         socket.ready = false;
-        match socket.stage {
-            Stage::Dialling { peer, .. } if self.up.contains_key(&peer) => {
+        match socket.state {
+            LinkState::Dialing { peer, .. } if self.up.contains_key(&peer) => {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
-            Stage::Dialling { peer, until } => match socket.stream.pipe.establish() {
+            LinkState::Dialing { peer, deadline } => match socket.stream.pipe.establish() {
                 Ok(true) => {
                     self.link_up(now, number, peer, inputs);
                     self.reachability.failed(now, peer, "the port is open, but no member has sent a Hello");
                 }
-                Ok(false) if now < until => return,
+                Ok(false) if now < deadline => return,
                 Ok(false) => return self.close(now, number, "no answer", inputs),
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
             },
-            Stage::Unidentified { until } if now >= until => {
+            LinkState::Unidentified { deadline } if now >= deadline => {
                 return self.close(now, number, "it sent no Hello in time", inputs);
             }
-            Stage::Unidentified { .. } | Stage::Up { .. } => {}
+            LinkState::Unidentified { .. } | LinkState::Up { .. } => {}
         }
         if let Err(why) = self.read(now, number, read_buffer, inputs) {
             self.close(now, number, &why, inputs);
@@ -447,7 +445,7 @@ impl Peers {
     ) -> Result<(), String> {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller has it");
-        let read = socket.stream.read(now, matches!(socket.stage, Stage::Up { .. }), read_buffer, &mut received);
+        let read = socket.stream.read(now, matches!(socket.state, LinkState::Up { .. }), read_buffer, &mut received);
         if matches!(read, Err(StreamError::Frame(FrameError::WrongKind { actual: Kind::Request, .. }))) {
             socket.stream.reject_client();
         }
@@ -462,17 +460,17 @@ impl Peers {
         taken.and(read.map_err(|lost| lost.to_string()))
     }
 
-    /// Takes one arrival. The error says why to close the connection: the sender is not the expected peer.
-    fn take(&mut self, now: Time, number: u64, arrival: Arrival, inputs: &mut VecDeque<Input>) -> Result<(), String> {
+    /// Handles one received event. An error means that the sender is not the expected peer, and closes the connection.
+    fn take(&mut self, now: Time, number: u64, arrival: LinkEvent, inputs: &mut VecDeque<Input>) -> Result<(), String> {
         let sender = match &arrival {
-            Arrival::Message(PeerMessage::Hello(hello)) => Some(hello.node),
+            LinkEvent::Message(PeerMessage::Hello(hello)) => Some(hello.node),
             _ => None,
         };
-        let stage = self.sockets.get(number).expect("it has just been read from").stage;
-        let from = match (stage, sender) {
-            (Stage::Up { peer }, None) => peer,
-            (Stage::Up { peer }, Some(node)) if node == peer => peer,
-            (Stage::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
+        let state = self.sockets.get(number).expect("it has just been read from").state;
+        let from = match (state, sender) {
+            (LinkState::Up { peer }, None) => peer,
+            (LinkState::Up { peer }, Some(node)) if node == peer => peer,
+            (LinkState::Up { peer }, Some(node)) => return Err(format!("{node} answers at the address of {peer}")),
             (_, Some(node)) if !self.has_room_for(node) => {
                 return Err(format!("it claims to be {node}, and {NON_MEMBERS_MAX} other learners are connected"));
             }
@@ -487,11 +485,11 @@ impl Peers {
             self.reachability.reached(now, from);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
-            dial.pause = BACKOFF_MIN;
+            dial.backoff = BACKOFF_MIN;
         }
         inputs.push_back(match arrival {
-            Arrival::Message(message) => Input::Peer { from, message },
-            Arrival::Transferring => Input::Transferring { peer: from },
+            LinkEvent::Message(message) => Input::Peer { from, message },
+            LinkEvent::Transferring => Input::Transferring { peer: from },
         });
         Ok(())
     }
@@ -512,7 +510,7 @@ impl Peers {
         {
             tracing::warn!(%peer, %error, suppressed, "cannot set the timeouts of a link");
         }
-        socket.stage = Stage::Up { peer };
+        socket.state = LinkState::Up { peer };
         self.up.insert(peer, number);
         if let Some(dial) = self.dials.get_mut(&peer) {
             dial.next_at = None;
@@ -523,14 +521,14 @@ impl Peers {
 
     fn close(&mut self, now: Time, number: u64, why: &str, inputs: &mut VecDeque<Input>) {
         let socket = self.sockets.remove(number).expect("closed once");
-        match socket.stage {
-            Stage::Dialling { peer, .. } => self.dial_failed(now, peer, why),
-            Stage::Unidentified { .. } => {
+        match socket.state {
+            LinkState::Dialing { peer, .. } => self.dial_failed(now, peer, why),
+            LinkState::Unidentified { .. } => {
                 if let Some(suppressed) = self.unidentified_closed.record(now) {
                     tracing::warn!(why, suppressed, "closed a connection to the peer port");
                 }
             }
-            Stage::Up { peer } => {
+            LinkState::Up { peer } => {
                 tracing::debug!(%peer, why, "link down");
                 self.reachability.failed(now, peer, why);
                 self.up.remove(&peer);

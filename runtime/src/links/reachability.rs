@@ -1,17 +1,17 @@
 //! Logs which members cannot be reached, at which address, and why.
 //!
-//! A restarting member is away for a few seconds, so nothing is logged within [`GRACE`]. Then there is one line,
-//! repeated after pauses that double up to an hour, and another when the member is reached again. *Reached* means that
+//! A restarting member is down for a few seconds, so nothing is logged within [`GRACE`]. Then there is one line,
+//! repeated with exponential backoff up to an hour, and another when the member is reached again. *Reached* means that
 //! the member has sent a Hello: an open port alone may belong to another program.
 
 use iosdb_core::{NodeId, NodeSet, Span, Time};
 use iosdb_net::LogLimiter;
 use std::collections::BTreeMap;
 
-/// How long a member may be away before that is logged.
+/// How long a member may be unreachable before that is logged.
 const GRACE: Span = Span::secs(10);
-/// Longest pause between two lines about the same absence.
-const PAUSE_MAX: Span = Span::secs(3600);
+/// Longest interval between two lines about the same outage.
+const LOG_INTERVAL_MAX: Span = Span::secs(3600);
 
 #[derive(Debug, Default)]
 pub(super) struct Reachability {
@@ -23,13 +23,13 @@ struct Peer {
     /// The configured address, if this member connects to the other; `None` if the other connects to this one.
     address: Option<String>,
     /// `None` while a link exists on which the peer has sent a Hello.
-    away: Option<Away>,
-    /// Limits the lines about a link that breaks repeatedly.
-    absences: LogLimiter,
+    outage: Option<Outage>,
+    /// Rate-limits the lines about a flapping link.
+    outage_log: LogLimiter,
 }
 
 #[derive(Debug)]
-struct Away {
+struct Outage {
     since: Time,
     /// Why the last attempt to connect failed.
     why: String,
@@ -37,7 +37,7 @@ struct Away {
     is_logged: bool,
 }
 
-impl Away {
+impl Outage {
     fn new(now: Time, why: &str) -> Self {
         Self { since: now, why: why.to_owned(), warn_at: now + GRACE, is_logged: false }
     }
@@ -49,51 +49,52 @@ impl Reachability {
         self.peers.retain(|peer, _| members.contains(*peer));
     }
 
-    /// Adds a member that was not reached yet, or updates its address. That is given if this member connects first.
+    /// Adds a member that was not reached yet, or updates its address. `address` is set if this member connects first.
     pub(super) fn add(&mut self, now: Time, peer: NodeId, address: Option<String>) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.address = address;
             return;
         }
         let why = if address.is_some() { "the first attempt to connect is under way" } else { "it has not connected" };
-        self.peers.insert(peer, Peer { address, away: Some(Away::new(now, why)), absences: LogLimiter::default() });
+        self.peers
+            .insert(peer, Peer { address, outage: Some(Outage::new(now, why)), outage_log: LogLimiter::default() });
     }
 
     /// Records that a link broke, or an attempt to connect failed.
     pub(super) fn failed(&mut self, now: Time, peer: NodeId, why: &str) {
         let Some(peer) = self.peers.get_mut(&peer) else { return };
-        match &mut peer.away {
-            Some(away) => why.clone_into(&mut away.why),
-            None => peer.away = Some(Away::new(now, why)),
+        match &mut peer.outage {
+            Some(outage) => why.clone_into(&mut outage.why),
+            None => peer.outage = Some(Outage::new(now, why)),
         }
     }
 
     /// Records that a member has sent a Hello.
     pub(super) fn reached(&mut self, now: Time, id: NodeId) {
-        let away = self.peers.get_mut(&id).and_then(|peer| peer.away.take());
-        if let Some(away) = away.filter(|away| away.is_logged) {
-            tracing::info!(peer = %id, away_s = now.since(away.since).0 / 1_000_000_000, "a member is reached again");
+        let outage = self.peers.get_mut(&id).and_then(|peer| peer.outage.take());
+        if let Some(outage) = outage.filter(|outage| outage.is_logged) {
+            tracing::info!(peer = %id, away_s = now.since(outage.since).0 / 1_000_000_000, "a member is reached again");
         }
     }
 
     /// When [`Reachability::warn`] is due.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.peers.values().filter_map(|peer| Some(peer.away.as_ref()?.warn_at)).min()
+        self.peers.values().filter_map(|peer| Some(peer.outage.as_ref()?.warn_at)).min()
     }
 
-    /// Logs the members that have been away for long enough, and returns their ids.
+    /// Logs the members that have been unreachable for long enough, and returns their ids.
     pub(super) fn warn(&mut self, now: Time) -> Vec<NodeId> {
         let mut logged = Vec::new();
         for (id, peer) in &mut self.peers {
-            let Some(away) = peer.away.as_mut().filter(|away| away.warn_at <= now) else { continue };
-            let length = now.since(away.since);
-            away.warn_at = now + length.min(PAUSE_MAX);
-            if peer.absences.record(now).is_none() {
+            let Some(outage) = peer.outage.as_mut().filter(|outage| outage.warn_at <= now) else { continue };
+            let length = now.since(outage.since);
+            outage.warn_at = now + length.min(LOG_INTERVAL_MAX);
+            if peer.outage_log.record(now).is_none() {
                 continue;
             }
-            away.is_logged = true;
+            outage.is_logged = true;
             logged.push(*id);
-            let (away_s, error) = (length.0 / 1_000_000_000, &away.why);
+            let (away_s, error) = (length.0 / 1_000_000_000, &outage.why);
             match &peer.address {
                 Some(address) => {
                     tracing::warn!(peer = %id, address, error, away_s, "a member cannot be reached; trying again");
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_absence_is_logged_less_and_less_often() {
+    fn long_outage_is_logged_with_backoff() {
         let mut one = one();
         assert_eq!(one.deadline(), Some(START + GRACE));
         assert_eq!(

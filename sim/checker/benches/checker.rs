@@ -14,7 +14,7 @@ use iosdb_checker::{
     history::{Answer, Data, History, Outcome, Verb, foreign},
     internals::{
         Store,
-        blackbox::{self, Failure, Means},
+        blackbox::{self, Method, OrderError},
     },
 };
 use rand_chacha::{
@@ -40,16 +40,16 @@ fn main() {
     let others = against.map_or(BTreeMap::new(), |file| read_times(Path::new(file)));
     let histories = folder.map_or_else(generated, |folder| read_folder(Path::new(folder)));
     report(&histories, &others);
-    witness();
-    crowd();
+    witness_replay();
+    many_clients();
 }
 
 /// The median time of `rounds` calls in microseconds.
-fn median(rounds: usize, mut what: impl FnMut()) -> f64 {
+fn median(rounds: usize, mut run: impl FnMut()) -> f64 {
     let mut micros: Vec<f64> = (0..rounds)
         .map(|_| {
             let began = Instant::now();
-            what();
+            run();
             began.elapsed().as_nanos() as f64 / 1000.0
         })
         .collect();
@@ -63,10 +63,10 @@ fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
     for (name, history) in histories {
         let mut verdict = "";
         let bare = median(ROUNDS, || {
-            verdict = match blackbox::order(history, Means::Any, u64::MAX) {
+            verdict = match blackbox::order(history, Method::Any, u64::MAX) {
                 Ok(_) => "ok",
-                Err(Failure::Illegal(..)) => "illegal",
-                Err(Failure::Undecided(_)) => "unknown",
+                Err(OrderError::Illegal(..)) => "illegal",
+                Err(OrderError::Undecided(_)) => "unknown",
             }
         });
         let certified = median(3, || drop(check(history)));
@@ -116,33 +116,33 @@ fn read_folder(folder: &Path) -> Vec<(String, History)> {
 
 /// The kind of generated requests.
 #[derive(Clone, Copy)]
-enum Load {
+enum Workload {
     Register,
     Store { keys: u64 },
 }
 
 /// Generates a linearizable history and the order in which its requests took effect. `unknown` is a percentage.
-fn history(seed: u64, count: usize, clients: u64, unknown: u64, load: Load) -> (History, Vec<usize>) {
+fn history(seed: u64, count: usize, clients: u64, unknown: u64, workload: Workload) -> (History, Vec<usize>) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let (mut history, mut store, mut order) = (History::new(), Store::default(), Vec::new());
     // For each client: its pending operation, and the answer once the operation has taken effect.
-    let mut under_way: Vec<Option<(usize, Option<Vec<Answer>>)>> = vec![None; clients as usize];
+    let mut pending: Vec<Option<(usize, Option<Vec<Answer>>)>> = vec![None; clients as usize];
     let mut begun = 0;
-    while begun < count || under_way.iter().any(Option::is_some) {
+    while begun < count || pending.iter().any(Option::is_some) {
         let client = (random.next_u64() % clients) as usize;
         let time = history.events();
-        match under_way[client].take() {
+        match pending[client].take() {
             None if begun == count => {}
             None => {
-                let id = history.invoke(time, client as u64, vec![request(&mut random, begun, load)]);
+                let id = history.invoke(time, client as u64, vec![request(&mut random, begun, workload)]);
                 begun += 1;
-                under_way[client] = Some((id, None));
+                pending[client] = Some((id, None));
             }
             Some((id, None)) => {
                 let mut answers = Vec::new();
                 store.perform(&history.operations()[id].request.clone(), &mut answers, &mut Vec::new());
                 order.push(id);
-                under_way[client] = Some((id, Some(answers)));
+                pending[client] = Some((id, Some(answers)));
             }
             Some((id, Some(answers))) if random.next_u64() % 100 >= unknown => {
                 history.end(time, id, Outcome::Done { revision: None, answers });
@@ -153,50 +153,50 @@ fn history(seed: u64, count: usize, clients: u64, unknown: u64, load: Load) -> (
     (history, order)
 }
 
-fn request(random: &mut ChaCha8Rng, number: usize, load: Load) -> Verb {
+fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> Verb {
     let small = |random: &mut ChaCha8Rng| Data::from(&*format!("{}", random.next_u64() % 5));
     let key = Data::from(&*format!(
         "k{}",
         random.next_u64()
-            % match load {
-                Load::Register => 1,
-                Load::Store { keys } => keys,
+            % match workload {
+                Workload::Register => 1,
+                Workload::Store { keys } => keys,
             }
     ));
-    match (load, random.next_u64() % 6) {
+    match (workload, random.next_u64() % 6) {
         (_, 0..2) => Verb::Get { key },
-        (Load::Register, 2..4) => Verb::Put { key, value: small(random) },
-        (Load::Register, _) => Verb::Cas { key, expected: Some(small(random)), value: small(random) },
-        (Load::Store { .. }, 2..5) => Verb::Put { key, value: Data::from(&*format!("v{number}")) },
-        (Load::Store { .. }, _) => Verb::Delete { key },
+        (Workload::Register, 2..4) => Verb::Put { key, value: small(random) },
+        (Workload::Register, _) => Verb::Cas { key, expected: Some(small(random)), value: small(random) },
+        (Workload::Store { .. }, 2..5) => Verb::Put { key, value: Data::from(&*format!("v{number}")) },
+        (Workload::Store { .. }, _) => Verb::Delete { key },
     }
 }
 
 fn generated() -> Vec<(String, History)> {
     let mut histories = Vec::new();
-    for (name, load) in [("register", Load::Register), ("store", Load::Store { keys: 10 })] {
+    for (name, workload) in [("register", Workload::Register), ("store", Workload::Store { keys: 10 })] {
         for (count, clients) in [(80, 5), (400, 10), (2000, 20)] {
-            histories.push((format!("{name}-{count}"), history(count as u64, count, clients, 1, load).0));
+            histories.push((format!("{name}-{count}"), history(count as u64, count, clients, 1, workload).0));
         }
     }
     histories
 }
 
-fn witness() {
-    let (history, order) = history(7, 1_000_000, 64, 0, Load::Store { keys: 10_000 });
+fn witness_replay() {
+    let (history, order) = history(7, 1_000_000, 64, 0, Workload::Store { keys: 10_000 });
     let micros = median(ROUNDS_LARGE, || {
         assert!(matches!(check_with_witness(&history, &order), Verdict::Ok { .. }), "the order is right");
     });
     println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }
 
-fn crowd() {
-    for (name, load) in [
-        ("register, five values", Load::Register),
-        ("store, one key", Load::Store { keys: 1 }),
-        ("store, 10 keys", Load::Store { keys: 10 }),
+fn many_clients() {
+    for (name, workload) in [
+        ("register, five values", Workload::Register),
+        ("store, one key", Workload::Store { keys: 1 }),
+        ("store, 10 keys", Workload::Store { keys: 10 }),
     ] {
-        let (history, _) = history(11, 5000, 40, 1, load);
+        let (history, _) = history(11, 5000, 40, 1, workload);
         let mut verdict = Verdict::Unknown { why: String::new() };
         let micros = median(ROUNDS_LARGE, || verdict = check(&history));
         let text = match verdict {

@@ -22,7 +22,7 @@ mod linearize;
 
 pub use linearize::{Illegal, Layer, Verdict, check, check_with_witness, decide, narrow, picture};
 
-/// What the benchmark needs beyond the API.
+/// Internals that only the benchmark uses.
 #[doc(hidden)]
 pub mod internals {
     pub use crate::linearize::{blackbox, model::Store};

@@ -68,7 +68,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("seed {}, {}\n\n{}", failure.seed, small.violation, small.scenario);
     std::fs::write("counter.html", simulation.diagram(&small.scenario))?;
 
-    // Every behaviour of a small one.
+    // Exhaustive search of a small cluster.
     let explored = simulation.explore("snapshot_interval=1", Bounds { views: 1, indexes: 2, crashes: 1 }, 10)?;
     let broken = explored.broken.ok_or("no behaviour breaks a property")?;
     println!("{} states, {}\n\n{}", explored.states, broken.text, broken.trail);

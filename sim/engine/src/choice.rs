@@ -43,19 +43,19 @@ pub enum Stream {
     Operation,
     /// The pause of a client before its next operation.
     Think,
-    /// The order of things that are due at the same time.
+    /// The order of events that are due at the same time.
     Order,
     /// The start time of a node.
     Start,
     /// Whether a run is selected for an additional check, such as a second run to compare digests.
     Sample,
-    /// Whether and how the bytes of a frame change on the way.
+    /// Whether and how a frame is corrupted in transit.
     Damage,
     /// The priority of a link's or a sender's messages.
     Rank,
     /// Whether a full disk also lacks space for new directory entries.
     Names,
-    /// Whether a member notices that a client accepts no responses.
+    /// Whether a member notices backpressure from a client.
     Flow,
     /// The keys of a watch, when it begins, and how fast its events are consumed.
     Watch,
@@ -65,15 +65,15 @@ pub enum Stream {
     Claim,
     /// The contents of a request to a service other than the store.
     Request,
-    /// The requests of a client that moves money, and the pauses between them.
+    /// The requests of a bank client, and the pauses between them.
     Transfer,
-    /// Whether a member starts with an older program.
+    /// Whether a member starts with an older software version.
     Program,
     /// Whether an operator forces a change.
     Force,
 }
 
-/// Makes the random choices of one run. It has no state: the same question gets the same answer.
+/// Makes the random choices of one run. It has no state: equal keys give equal results.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Chooser {
     seed: u64,
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_choice_depends_on_seed_stream_and_every_word_and_on_nothing_else() {
+    fn choice_depends_only_on_seed_stream_and_words() {
         let choose = Chooser::new(7);
         let base = choose.u64(Stream::Delay, &[1, 2, 3]);
         assert_eq!(base, Chooser::new(7).u64(Stream::Delay, &[1, 2, 3]));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn chances_and_ranges_come_out_as_asked() {
+    fn probabilities_and_ranges_match_parameters() {
         let choose = Chooser::new(42);
         let hits = (0..100_000).filter(|i| choose.chance(250_000, Stream::Drop, &[*i])).count();
         assert!((24_000..26_000).contains(&hits), "{hits} of 100000 at 25%");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbouring_keys_share_no_pattern() {
+    fn adjacent_keys_are_uncorrelated() {
         let choose = Chooser::new(1);
         for bit in 0..64 {
             let ones = (0..4096).filter(|i| choose.u64(Stream::Think, &[*i, 5]) >> bit & 1 == 1).count();

@@ -42,9 +42,9 @@ pub use scenario::{ParseError, Scenario};
 pub use shrink::Shrunk;
 pub use simulation::{Broken, Exploration, Simulation};
 pub use subject::{Random, Request};
-pub use sweep::Failure;
+pub use sweep::FailedRun;
 
-/// What the program `sim` needs beyond the API. It may change at any time.
+/// Internals for the `sim` binary. They are not part of the stable API.
 #[doc(hidden)]
 pub mod internals {
     pub mod choice {
@@ -81,7 +81,7 @@ pub mod internals {
     pub use crate::{
         generator::{Profile, generate},
         guard::run_caught,
-        outcome::{CounterKind, Sent, against_expectation, idle_part},
+        outcome::{CounterKind, Sent, against_expectation, first_ineffective_line},
         shrink::{BUDGET, Runner, shrink},
         story::narrate,
     };

@@ -50,9 +50,9 @@ oracles! {
     Leadership = "leadership",
     /// Batches are applied in order without a gap, and states and snapshots agree at equal index.
     Application = "application",
-    /// An epoch has one configuration, and decides only its own stretch of the log. A member enters it only when it
-    /// durably has everything before, and knows that as committed. Only its voters vote, and a new disk numbers its
-    /// questions above those of the disk that it replaces.
+    /// An epoch has one configuration, and decides only its own range of the log. A member enters it only when all
+    /// earlier entries are durable there and known to be committed. Only its voters vote, and a new disk numbers its
+    /// requests above those of the disk that it replaces.
     Epoch = "epoch",
     /// Nothing is proposed beyond the chosen prefix plus the window, nor again beyond the window of its new leader.
     Window = "window",
@@ -80,8 +80,8 @@ oracles! {
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
     Linearizability = "linearizability",
-    /// A healthy part of the cluster that nothing disturbs has a leader and serves its clients, whatever happens to the
-    /// other members. Every request on an open connection gets an answer.
+    /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
+    /// members. Every request on an open connection gets a response.
     Availability = "availability",
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
@@ -93,7 +93,7 @@ oracles! {
     Resumption = "resumption",
     /// Bytes sent, and bytes in the log, stay within a small multiple of the bytes of distinct requests.
     Amplification = "amplification",
-    /// What a member holds for its peers and clients stays within its budget.
+    /// The memory that a member holds for its peers and clients stays within its budget.
     Memory = "memory",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
@@ -106,7 +106,7 @@ oracles! {
 impl Oracle {
     pub const COUNT: usize = Oracle::ALL.len();
 
-    /// Whether it decides at the end of a run. The others report at the event that breaks the property.
+    /// Whether the oracle decides at the end of a run. The others report at the event that violates the property.
     pub fn needs_a_whole_run(self) -> bool {
         matches!(self, Oracle::Linearizability | Oracle::Liveness | Oracle::Determinism)
     }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_reads_back_and_an_unknown_one_is_answered_with_all_names() {
+    fn names_round_trip_and_error_lists_all_names() {
         for (position, oracle) in Oracle::ALL.iter().enumerate() {
             assert_eq!(*oracle as usize, position);
             assert_eq!(oracle.to_string().parse(), Ok(*oracle));

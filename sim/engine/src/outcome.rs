@@ -1,7 +1,7 @@
 //! The outcome of a run: counters, a digest, and the first violation if there is one.
 
 use crate::{
-    coverage::Marks,
+    coverage::Coverage,
     oracle::{Checks, Violation},
     scenario::{Expect, MessageKind, Scenario},
 };
@@ -63,7 +63,7 @@ counters! {
     MessagesReordered: Fault = "messages_reordered",
     /// Messages delivered a second time much later.
     MessagesLate: Fault = "messages_late",
-    /// Messages whose bytes changed on the way.
+    /// Messages corrupted in transit.
     FramesDamaged: Fault = "frames_damaged",
     /// Messages lost because their link was at capacity.
     MessagesOverflowed: Fault = "messages_overflowed",
@@ -133,7 +133,7 @@ counters! {
     DisksReplaced: Fault = "disks_replaced",
     /// Disks that lost data they had reported as synced.
     SyncsForgotten: Fault = "syncs_forgotten",
-    /// Old copies restored to a disk of which the peers have met later incarnations.
+    /// Old copies restored to a disk whose later incarnations are known to the peers.
     CopiesKnown: Fault = "copies_known",
     /// Old copies restored to a disk without any way to detect it.
     CopiesUnseen: Fault = "copies_unseen",
@@ -147,7 +147,7 @@ counters! {
     LinksSlow: Fault = "links_slow",
     /// Pauses of a client.
     ClientPauses: Fault = "client_pauses",
-    /// Connections whose member noticed that its client was paused, and held back its reads.
+    /// Connections on which a member applied backpressure to a paused client.
     ClientsFull: Fault = "clients_full",
     /// Clients whose connections were broken.
     ClientDisconnects: Fault = "client_disconnects",
@@ -157,7 +157,7 @@ counters! {
     Inspections: Fault = "inspections",
     /// Members that reported wrong hashes of their state.
     StatesMiscounted: Fault = "states_miscounted",
-    /// Times that all members heard of a view far ahead.
+    /// Times that all members received a far higher view.
     ViewsOutbid: Fault = "views_outbid",
     /// Bursts and open loops of large writes.
     Loads: Fault = "loads",
@@ -166,7 +166,7 @@ counters! {
 
     /// Rot that the fault budget did not allow.
     RotRefused: Protocol = "rot_refused",
-    /// Lies of disks that the fault budget did not allow.
+    /// False sync reports that the fault budget did not allow.
     LiesRefused: Protocol = "lies_refused",
     /// Restores of old copies that the fault budget did not allow.
     CopiesRefused: Protocol = "copies_refused",
@@ -393,7 +393,7 @@ pub struct Outcome {
     pub ended: Time,
     pub counters: Counters,
     /// The situations that the run reached.
-    pub marks: Marks,
+    pub marks: Coverage,
     /// Messages between members.
     pub sent: Sent,
     /// The number of checks by each oracle.
@@ -420,14 +420,14 @@ pub fn against_expectation(scenario: &Scenario, outcome: &Outcome) -> Option<Str
 
 /// The first line or override that had no effect, which makes the scenario worthless as a test. Returns `None` after a
 /// violation, because the run ended there.
-pub fn idle_part(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
+pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     if outcome.violation.is_some() {
         return None;
     }
     let lines = scenario.plan.iter().zip(&outcome.fired).filter(|(_, fired)| !**fired);
     let overrides = scenario.overrides.iter().zip(&outcome.used).filter(|(_, used)| !**used);
     let lines = lines.map(|(line, _)| format!("never happened: {line}"));
-    lines.chain(overrides.map(|(over, _)| format!("had no effect: {over}"))).next()
+    lines.chain(overrides.map(|(entry, _)| format!("had no effect: {entry}"))).next()
 }
 
 #[cfg(test)]
@@ -435,7 +435,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_have_names_of_their_own_and_add_up() {
+    fn counters_have_unique_names_and_merge() {
         let mut names: Vec<_> = Counter::ALL.iter().map(|counter| counter.name()).collect();
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]));

@@ -5,7 +5,7 @@
 
 use crate::{
     choice::{Chooser, Stream, mix},
-    coverage::MarkCounts,
+    coverage::CoverageCounts,
     generator::{Profile, generate},
     oracle::{Checks, Oracle, Violation},
     outcome::{Counters, Outcome, Sent},
@@ -26,12 +26,12 @@ use std::{
 
 /// Creates a runner for one thread. Normally this is a [`crate::world::World`] that keeps its allocations from run to
 /// run; tests pass a substitute.
-pub type Maker<'m, R> = &'m (dyn Fn() -> R + Sync);
+pub type RunnerFactory<'m, R> = &'m (dyn Fn() -> R + Sync);
 
 /// Out of a million seeds, this many are run twice and must give the same digest.
-const TWICE: u32 = 20_000;
+const RERUN_PER_MILLION: u32 = 20_000;
 /// Maximum number of runs measured for the share of checks.
-const MEASURED: u64 = 64;
+const MEASURED_RUNS_MAX: u64 = 64;
 
 /// Every `of`-th seed, starting with the `index`-th.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +57,7 @@ impl Shard {
 
 /// A run that violated a property.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
+pub struct FailedRun {
     pub seed: u64,
     /// The scenario, set to expect the violation.
     pub scenario: Scenario,
@@ -73,13 +73,13 @@ pub struct Campaign {
     pub operations: u64,
     pub counters: Counters,
     /// For each situation, the number of runs that reached it.
-    pub met: MarkCounts,
+    pub met: CoverageCounts,
     pub sent: Sent,
     pub checks: Checks,
     /// A sum over a hash of each run's seed and digest, so it does not depend on the order.
     pub digest: u64,
     /// Failed runs, sorted by seed.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<FailedRun>,
     /// Whether every requested seed was run.
     pub complete: bool,
 }
@@ -129,11 +129,11 @@ impl Sweep {
         firsts.map(move |first| Sweep { seeds: first..first.saturating_add(step).min(end), ..self.clone() })
     }
 
-    /// Runs all seeds until `enough` returns true. `progress` is called after every run, with true if it failed.
+    /// Runs all seeds until `should_stop` returns true. `progress` is called after every run, with true if it failed.
     pub fn run<R: Runner>(
         &self,
-        make: Maker<'_, R>,
-        enough: &(dyn Fn() -> bool + Sync),
+        new_runner: RunnerFactory<'_, R>,
+        should_stop: &(dyn Fn() -> bool + Sync),
         progress: &(dyn Fn(bool) + Sync),
     ) -> Campaign {
         let total = self.shard.count(&self.seeds);
@@ -142,9 +142,9 @@ impl Sweep {
         let sum = Mutex::new(Campaign::default());
         let work = || {
             let mut own = Campaign::default();
-            let mut runner = make();
+            let mut runner = new_runner();
             loop {
-                if enough() {
+                if should_stop() {
                     // A thread that finds no seed left was not cut short.
                     cut_short.fetch_or(next.load(Ordering::Relaxed) < total, Ordering::Relaxed);
                     break;
@@ -153,7 +153,7 @@ impl Sweep {
                 if position >= total {
                     break;
                 }
-                let failed = self.one(make, &mut runner, self.shard.seed(&self.seeds, position), &mut own);
+                let failed = self.run_seed(new_runner, &mut runner, self.shard.seed(&self.seeds, position), &mut own);
                 progress(failed);
             }
             sum.lock().expect("no thread panics while it joins sums").join(own);
@@ -172,21 +172,27 @@ impl Sweep {
     /// Runs a few evenly spread seeds again and measures the share of time spent in checks.
     pub fn split(&self, clock: Nanos) -> Split {
         let total = self.shard.count(&self.seeds);
-        let runs = total.min(MEASURED);
+        let runs = total.min(MEASURED_RUNS_MAX);
         let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * total / runs));
         world::World::default().measure(seeds.map(|seed| generate(self.profile, seed)), clock)
     }
 
     /// Runs one seed. Returns whether it failed.
-    fn one<R: Runner>(&self, make: Maker<'_, R>, runner: &mut R, seed: u64, campaign: &mut Campaign) -> bool {
+    fn run_seed<R: Runner>(
+        &self,
+        new_runner: RunnerFactory<'_, R>,
+        runner: &mut R,
+        seed: u64,
+        campaign: &mut Campaign,
+    ) -> bool {
         let scenario = generate(self.profile, seed);
         let outcome = runner.run(&scenario);
         campaign.add(seed, &outcome);
-        let twice = Chooser::new(seed).chance(TWICE, Stream::Sample, &[]);
+        let rerun = Chooser::new(seed).chance(RERUN_PER_MILLION, Stream::Sample, &[]);
         let violation = outcome.violation.clone().or_else(|| {
-            if twice {
+            if rerun {
                 campaign.checks.count(Oracle::Determinism);
-                second_run(&mut make(), &scenario, &outcome)
+                second_run(&mut new_runner(), &scenario, &outcome)
             } else {
                 None
             }
@@ -198,8 +204,8 @@ impl Sweep {
 }
 
 /// A failure with its scenario set to expect the violation.
-pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> Failure {
-    Failure { seed, scenario: Scenario { expect: Expect::Violation(violation.oracle), ..scenario }, violation }
+pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> FailedRun {
+    FailedRun { seed, scenario: Scenario { expect: Expect::Violation(violation.oracle), ..scenario }, violation }
 }
 
 /// Runs the scenario again, in a new world, and compares the outcomes.
@@ -241,10 +247,10 @@ mod tests {
     use iosdb_core::Time;
     use std::cell::Cell;
 
-    /// Replaces the world.
-    struct Pretend(fn(&Scenario) -> Outcome);
+    /// A fake world for tests.
+    struct FakeRunner(fn(&Scenario) -> Outcome);
 
-    impl Runner for Pretend {
+    impl Runner for FakeRunner {
         fn run(&mut self, scenario: &Scenario) -> Outcome {
             run_caught(&mut self.0, scenario)
         }
@@ -259,7 +265,7 @@ mod tests {
     }
 
     /// The outcome depends on the scenario alone, and some seeds fail.
-    fn pretend(scenario: &Scenario) -> Outcome {
+    fn fake_outcome(scenario: &Scenario) -> Outcome {
         let mut outcome = Outcome { events: scenario.seed % 7, operations: 1, ..Outcome::default() };
         outcome.digest = mix(scenario.seed ^ 99);
         outcome.counters.add(Counter::Proposed, scenario.seed);
@@ -276,11 +282,11 @@ mod tests {
     }
 
     fn sweep(seeds: Range<u64>, shard: Shard, jobs: usize) -> Campaign {
-        Sweep { profile: Profile::Swarm, seeds, shard, jobs }.run(&|| Pretend(pretend), &|| false, &|_| {})
+        Sweep { profile: Profile::Swarm, seeds, shard, jobs }.run(&|| FakeRunner(fake_outcome), &|| false, &|_| {})
     }
 
     #[test]
-    fn threads_and_shards_change_nothing() {
+    fn result_is_independent_of_threads_and_shards() {
         let whole = sweep(3..40, Shard::WHOLE, 1);
         assert_eq!(whole.clusters, 37);
         assert_eq!(whole.counters.get(Counter::Proposed), (3..40).filter(|seed| *seed != 13).sum::<u64>());
@@ -312,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_a_violation_and_failures_expect_themselves() {
+    fn panic_is_a_violation_and_failed_scenarios_expect_it() {
         let campaign = sweep(0..30, Shard::WHOLE, 2);
         let found: Vec<_> = campaign.failures.iter().map(|failure| (failure.seed, failure.violation.oracle)).collect();
         assert_eq!(found, [(13, Oracle::Health), (20, Oracle::Agreement)]);
@@ -340,24 +346,27 @@ mod tests {
     fn an_early_end_is_reported() {
         let sweep = Sweep { profile: Profile::Swarm, seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
         let done = AtomicU64::new(0);
-        let enough = || done.load(Ordering::Relaxed) >= 5;
-        let campaign = sweep.run(&|| Pretend(pretend), &enough, &|_| {
+        let should_stop = || done.load(Ordering::Relaxed) >= 5;
+        let campaign = sweep.run(&|| FakeRunner(fake_outcome), &should_stop, &|_| {
             done.fetch_add(1, Ordering::Relaxed);
         });
         assert!(!campaign.complete && campaign.clusters < 100);
     }
 
     #[test]
-    fn a_run_that_is_not_repeatable_is_a_violation() {
+    fn nondeterministic_run_is_a_violation() {
         thread_local! { static COUNT: Cell<u64> = const { Cell::new(0) }; }
-        fn forgetful(_: &Scenario) -> Outcome {
+        fn nondeterministic(_: &Scenario) -> Outcome {
             COUNT.set(COUNT.get() + 1);
             Outcome { digest: COUNT.get(), ..Outcome::default() }
         }
         let scenario = Scenario::default();
-        let first = forgetful(&scenario);
-        assert_eq!(second_run(&mut Pretend(forgetful), &scenario, &first).unwrap().oracle, Oracle::Determinism);
-        assert_eq!(second_run(&mut Pretend(pretend), &scenario, &pretend(&scenario)), None);
+        let first = nondeterministic(&scenario);
+        assert_eq!(
+            second_run(&mut FakeRunner(nondeterministic), &scenario, &first).unwrap().oracle,
+            Oracle::Determinism
+        );
+        assert_eq!(second_run(&mut FakeRunner(fake_outcome), &scenario, &fake_outcome(&scenario)), None);
     }
 
     #[test]

@@ -24,10 +24,10 @@ pub const CAMPAIGNS: [u64; 3] = [0, 1_000_000, 2_000_000];
 /// The cargo profile for these builds; it is optimised for quick rebuilds.
 const PROFILE: &str = "planted";
 
-/// The time limit of a campaign. A bug may cause an endless loop in which no oracle is asked.
+/// The time limit of a campaign. A bug may cause an endless loop that no oracle detects.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval at which a running campaign is polled.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Builds and runs planted bugs.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct Bench {
 
 /// The result of one campaign.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Catch {
+pub struct CampaignResult {
     /// The number of seeds it ran.
     pub seeds: u64,
     pub seconds: f64,
@@ -53,16 +53,16 @@ pub struct Catch {
 pub struct Trial {
     pub spec: Spec,
     /// One result per campaign.
-    pub catches: Vec<Catch>,
+    pub results: Vec<CampaignResult>,
     /// False if a missed bug changed no digest: no seed enters its code, or nothing depends on it.
     pub exercised: bool,
     /// The shrunk scenario of the first campaign that found the bug.
-    pub small: Option<Small>,
+    pub small: Option<ShrunkScenario>,
 }
 
 /// A failing scenario after shrinking, by the simulator that contains the bug.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Small {
+pub struct ShrunkScenario {
     /// The number of directives.
     pub lines: usize,
     /// The duration of shrinking in seconds.
@@ -78,31 +78,31 @@ impl Bench {
     }
 
     /// Plants the bug of a spec, builds the simulator, and runs its campaigns. A campaign that hangs is reported as an
-    /// error, like a bug that does not compile, because nobody knows what it would have found.
+    /// error, like a bug that does not compile, because its result is unknown.
     pub fn run(&self, root: &Path, spec: &Spec) -> Result<Trial, String> {
         self.tree.update(&spec.apply(root)?)?;
         let simulator = self.build()?;
         let found = self.tree.scratch().join("found").join(&spec.name);
-        let mut catches = Vec::new();
+        let mut results = Vec::new();
         for first in CAMPAIGNS {
-            let catch = campaign(&simulator, first..first + spec.seeds, &found)?;
+            let result = campaign(&simulator, first..first + spec.seeds, &found)?;
             // A bug that is missed, or a harmless change that is reported, decides the result.
-            let decided = catch.caught.is_some() == spec.harmless;
-            catches.push(catch);
+            let decided = result.caught.is_some() == spec.harmless;
+            results.push(result);
             if decided {
                 break;
             }
         }
-        let missed = catches.last().filter(|catch| catch.caught.is_none() && !spec.harmless);
-        let first = CAMPAIGNS[catches.len() - 1];
-        let exercised = missed.is_none_or(|catch| catch.digest != digest_without_bug(first..first + spec.seeds));
-        let caught = catches.iter().find_map(|catch| catch.caught.as_ref());
+        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
+        let first = CAMPAIGNS[results.len() - 1];
+        let exercised = missed.is_none_or(|result| result.digest != digest_without_bug(first..first + spec.seeds));
+        let caught = results.iter().find_map(|result| result.caught.as_ref());
         let small = caught.map(|(_, scenario)| shrunk(&simulator, scenario)).transpose()?;
-        Ok(Trial { spec: spec.clone(), catches, exercised, small })
+        Ok(Trial { spec: spec.clone(), results, exercised, small })
     }
 
-    /// Plants the bug of a spec, builds the simulator, and searches every behaviour of the small clusters that the gate
-    /// searches, too. Returns what the search has found: the broken property, and the file with the steps.
+    /// Plants the bug of a spec, builds the simulator, and runs the explorations of the gate. Returns the violated
+    /// oracle and the file with the steps, if there is a violation.
     pub fn explore(&self, root: &Path, spec: &Spec) -> Result<Option<(Oracle, PathBuf)>, String> {
         self.tree.update(&spec.apply(root)?)?;
         let simulator = self.build()?;
@@ -143,7 +143,7 @@ impl Bench {
 }
 
 /// Shrinks a scenario and replays the result.
-fn shrunk(simulator: &Path, scenario: &Path) -> Result<Small, String> {
+fn shrunk(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario, String> {
     let file = scenario.with_extension("small.ios");
     let run = |arguments: &[&std::ffi::OsStr]| {
         let output = Command::new(simulator).args(arguments).output();
@@ -160,7 +160,7 @@ fn shrunk(simulator: &Path, scenario: &Path) -> Result<Small, String> {
     let text = fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let lines = text.lines().filter(|line| !line.starts_with('#') && !line.trim().is_empty()).count();
     let fails = run(&["replay".as_ref(), file.as_ref()])?.status.success();
-    Ok(Small { lines, seconds, fails, file })
+    Ok(ShrunkScenario { lines, seconds, fails, file })
 }
 
 /// The digest of these seeds in this simulator, which has no planted bug.
@@ -171,9 +171,9 @@ fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
 }
 
 /// Runs seeds on one core until one fails.
-fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Result<Catch, String> {
-    let broken = |error: std::io::Error| format!("cannot run {}: {error}", simulator.display());
-    fs::create_dir_all(found).map_err(broken)?;
+fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Result<CampaignResult, String> {
+    let io_error = |error: std::io::Error| format!("cannot run {}: {error}", simulator.display());
+    fs::create_dir_all(found).map_err(io_error)?;
     let report = found.join(format!("{}.json", seeds.start));
     let mut child = Command::new(simulator)
         .args([
@@ -187,32 +187,32 @@ fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Resu
         ])
         .arg("--out")
         .arg(found)
-        .stdout(fs::File::create(&report).map_err(broken)?)
+        .stdout(fs::File::create(&report).map_err(io_error)?)
         .stderr(Stdio::null())
         .spawn()
-        .map_err(broken)?;
-    let mut left = TIMEOUT.as_millis() / GLANCE.as_millis();
-    while child.try_wait().map_err(broken)?.is_none() {
+        .map_err(io_error)?;
+    let mut left = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    while child.try_wait().map_err(io_error)?.is_none() {
         if left == 0 {
-            child.kill().and_then(|()| child.wait()).map_err(broken)?;
+            child.kill().and_then(|()| child.wait()).map_err(io_error)?;
             return Err(format!("seeds {}..{} hang: none was done with in {TIMEOUT:?}", seeds.start, seeds.end));
         }
         left -= 1;
         #[expect(clippy::disallowed_methods, reason = "another process is waited for; no run depends on it")]
-        std::thread::sleep(GLANCE);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    let text = fs::read_to_string(&report).map_err(broken)?;
+    let text = fs::read_to_string(&report).map_err(io_error)?;
     let summary: Summary =
         serde_json::from_str(&text).map_err(|error| format!("seeds {seeds:?} end without a report: {error}"))?;
     let caught = summary.violations.into_iter().next();
     let caught = caught.map(|violated| (violated.oracle, PathBuf::from(violated.scenario)));
-    Ok(Catch { seeds: summary.clusters, seconds: summary.wall_s, digest: summary.digest, caught })
+    Ok(CampaignResult { seeds: summary.clusters, seconds: summary.wall_s, digest: summary.digest, caught })
 }
 
 impl Trial {
     /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, or a
     /// harmless change was reported.
-    pub fn problem(&self) -> Option<String> {
+    pub fn error(&self) -> Option<String> {
         let caught: Vec<&str> = self.oracles().collect();
         if self.spec.harmless {
             return caught.first().map(|oracle| format!("harmless, and yet {oracle} fires"));
@@ -220,7 +220,7 @@ impl Trial {
         if !self.exercised {
             return Some("never exercised: no digest differs from that without the bug".to_string());
         }
-        if caught.len() < self.catches.len() {
+        if caught.len() < self.results.len() {
             return Some(format!("caught in {} campaigns, missed in the next", caught.len()));
         }
         if let Some(small) = self.small.as_ref().filter(|small| !small.fails) {
@@ -232,19 +232,19 @@ impl Trial {
 
     /// The oracles that fired, one per campaign.
     pub fn oracles(&self) -> impl Iterator<Item = &str> {
-        self.catches.iter().filter_map(|catch| catch.caught.as_ref()).map(|(oracle, _)| oracle.as_str())
+        self.results.iter().filter_map(|result| result.caught.as_ref()).map(|(oracle, _)| oracle.as_str())
     }
 
     /// The median number of seeds per campaign.
     pub fn median_seeds(&self) -> u64 {
-        let mut seeds: Vec<u64> = self.catches.iter().map(|catch| catch.seeds).collect();
+        let mut seeds: Vec<u64> = self.results.iter().map(|result| result.seeds).collect();
         seeds.sort_unstable();
         seeds.get(seeds.len() / 2).copied().unwrap_or(0)
     }
 
     /// The median duration of a campaign in seconds.
     pub fn median_seconds(&self) -> f64 {
-        let mut seconds: Vec<f64> = self.catches.iter().map(|catch| catch.seconds).collect();
+        let mut seconds: Vec<f64> = self.results.iter().map(|result| result.seconds).collect();
         seconds.sort_by(f64::total_cmp);
         seconds.get(seconds.len() / 2).copied().unwrap_or(0.0)
     }
@@ -265,31 +265,31 @@ pub(super) mod tests {
             seeds: 100,
             edits: Vec::new(),
         };
-        let catch = |(seeds, seconds, oracle): &(u64, f64, Option<&str>)| Catch {
+        let result = |(seeds, seconds, oracle): &(u64, f64, Option<&str>)| CampaignResult {
             seeds: *seeds,
             seconds: *seconds,
             digest: String::new(),
             caught: oracle.map(|oracle| (oracle.to_string(), PathBuf::new())),
         };
-        let small = Small { lines: 7, seconds: 1.5, fails: true, file: PathBuf::from("small.ios") };
+        let small = ShrunkScenario { lines: 7, seconds: 1.5, fails: true, file: PathBuf::from("small.ios") };
         let small = found.iter().any(|(_, _, oracle)| oracle.is_some()).then_some(small);
-        Trial { spec, catches: found.iter().map(catch).collect(), exercised: true, small }
+        Trial { spec, results: found.iter().map(result).collect(), exercised: true, small }
     }
 
     #[test]
-    fn a_bug_is_caught_in_every_campaign_by_an_oracle_on_its_list() {
+    fn every_campaign_must_catch_the_bug_with_an_expected_oracle() {
         let good = trial("bug", &["commit", "floor"], &[(9, 3.0, Some("floor")), (1, 0.5, Some("commit"))]);
-        assert_eq!((good.problem(), good.median_seeds(), good.median_seconds()), (None, 9, 3.0));
+        assert_eq!((good.error(), good.median_seeds(), good.median_seconds()), (None, 9, 3.0));
         let missed = trial("bug", &["commit"], &[(9, 3.0, Some("commit")), (100, 9.0, None)]);
-        assert!(missed.problem().unwrap().contains("caught in 1 campaigns"));
+        assert!(missed.error().unwrap().contains("caught in 1 campaigns"));
         let idle = Trial { exercised: false, ..missed };
-        assert!(idle.problem().unwrap().contains("never exercised"));
+        assert!(idle.error().unwrap().contains("never exercised"));
         let other = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
-        assert!(other.problem().unwrap().contains("window fires"));
+        assert!(other.error().unwrap().contains("window fires"));
         let mut other = good.clone();
         other.small.as_mut().unwrap().fails = false;
-        assert_eq!(other.problem().unwrap(), "small.ios does not fail as it says");
-        assert_eq!(trial("harmless-bug", &[], &[(100, 9.0, None)]).problem(), None);
-        assert!(trial("harmless-bug", &[], &[(3, 9.0, Some("once"))]).problem().unwrap().contains("once fires"));
+        assert_eq!(other.error().unwrap(), "small.ios does not fail as it says");
+        assert_eq!(trial("harmless-bug", &[], &[(100, 9.0, None)]).error(), None);
+        assert!(trial("harmless-bug", &[], &[(3, 9.0, Some("once"))]).error().unwrap().contains("once fires"));
     }
 }

@@ -9,8 +9,8 @@
 //! files are compiled again. Then three campaigns with different first seeds run on one core until each has found the
 //! bug ([`Bench`]).
 //!
-//! Deliberately absent: bugs in the simulator itself, because each oracle has a test in which it fires; and any own
-//! judgement of runs, because the built simulator reports failures.
+//! Deliberately absent: bugs in the simulator itself, because each oracle has a test in which it fires; and a separate
+//! evaluation of runs, because the built simulator reports failures.
 
 mod bench;
 mod spec;

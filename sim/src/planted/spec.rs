@@ -119,10 +119,10 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
         if !names.is_empty() && !names.contains(&name) {
             continue;
         }
-        let wrong = |why: String| format!("{}: {}", path.display(), why.trim_end());
-        let text = fs::read_to_string(&path).map_err(|error| wrong(error.to_string()))?;
-        let spec = Spec::parse(&name, &text).map_err(wrong)?;
-        spec.apply(root).map_err(wrong)?;
+        let in_file = |why: String| format!("{}: {}", path.display(), why.trim_end());
+        let text = fs::read_to_string(&path).map_err(|error| in_file(error.to_string()))?;
+        let spec = Spec::parse(&name, &text).map_err(in_file)?;
+        spec.apply(root).map_err(in_file)?;
         specs.push(spec);
     }
     if let Some(absent) = names.iter().find(|name| !specs.iter().any(|spec| spec.name == **name)) {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_are_made_where_their_text_is_once_and_nowhere_else() {
+    fn edit_requires_exactly_one_match() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("a.rs"), "one two two").unwrap();
         let apply = |edits: &str| Spec::parse("name", &format!("{WHOLE}{edits}")).unwrap().apply(root.path());
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sample_is_of_the_size_asked_for_and_every_spec_is_in_some() {
+    fn samples_have_requested_size_and_cover_all_specs() {
         let specs: Vec<Spec> = ["a", "b", "c", "d", "e", "f"]
             .map(|name| Spec::parse(name, &format!("{WHOLE}{}", edit("x", "y"))).unwrap())
             .into();

@@ -25,8 +25,8 @@ const TABLE: &str = "\
 
 const HARMLESS: &str = "\n## Harmless variants\n\nChanges that break no property: every seed must pass.\n\n";
 
-/// Stands for the finder of a harmless change.
-const NOBODY: &str = "nobody";
+/// The *caught by* cell of a harmless change.
+const NOT_CAUGHT: &str = "nobody";
 /// The prefix of a cell that reports a problem.
 const WRONG: &str = "WRONG: ";
 
@@ -85,13 +85,13 @@ pub fn page(trials: &[Trial], before: &str, exists: impl Fn(&str) -> bool) -> St
     let rows: BTreeMap<String, Row> = rows.collect();
     let (harmless, bugs): (Vec<&Row>, Vec<&Row>) = rows.values().partition(|row| row.name.starts_with("harmless-"));
     let lines = |rows: &[&Row]| rows.iter().map(|row| row.line()).collect::<String>();
-    let well = bugs.iter().filter(|row| !row.caught.starts_with(WRONG)).count();
+    let found = bugs.iter().filter(|row| !row.caught.starts_with(WRONG)).count();
     let seeds = median(bugs.iter().map(|row| row.seeds as f64));
     let seconds = median(bugs.iter().map(|row| row.seconds));
     let small = |part: fn(&(usize, f64)) -> f64| median(bugs.iter().filter_map(|row| row.small.as_ref().map(part)));
     let summary = format!(
-        "{well} of {} bugs are caught; the median bug takes {seeds} seeds and {seconds:.2} s, and shrinks to {} lines \
-         in {:.2} s.",
+        "{found} of {} bugs are caught; the median bug takes {seeds} seeds and {seconds:.2} s, and shrinks to {} \
+         lines in {:.2} s.",
         bugs.len(),
         small(|(lines, _)| *lines as f64),
         small(|(_, seconds)| *seconds)
@@ -101,8 +101,8 @@ pub fn page(trials: &[Trial], before: &str, exists: impl Fn(&str) -> bool) -> St
 
 /// The oracles that fired, without duplicates, in the order of the campaigns; or the problem.
 fn caught(trial: &Trial) -> String {
-    if let Some(problem) = trial.problem() {
-        return format!("{WRONG}{problem}");
+    if let Some(error) = trial.error() {
+        return format!("{WRONG}{error}");
     }
     let mut names: Vec<&str> = Vec::new();
     for oracle in trial.oracles() {
@@ -110,7 +110,7 @@ fn caught(trial: &Trial) -> String {
             names.push(oracle);
         }
     }
-    if names.is_empty() { NOBODY.into() } else { names.join(", ") }
+    if names.is_empty() { NOT_CAUGHT.into() } else { names.join(", ") }
 }
 
 fn median(numbers: impl Iterator<Item = f64>) -> f64 {
@@ -124,7 +124,7 @@ mod tests {
     use super::{super::bench::tests::trial, *};
 
     #[test]
-    fn the_page_has_a_row_for_each_and_keeps_those_that_were_not_run_again() {
+    fn page_update_keeps_rows_that_were_not_rerun() {
         let trials = [
             trial("one", &["commit"], &[(9, 3.0, Some("commit")), (7, 1.0, Some("commit"))]),
             trial("two", &["commit"], &[(100, 4.0, None)]),

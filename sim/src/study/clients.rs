@@ -4,7 +4,7 @@ use super::cluster::{Cluster, Content, Scheduled, WARM_UP};
 use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, NodeId, Span, Time,
-    client::{Ask, Client, ClientInput, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
+    client::{Client, ClientInput, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome},
 };
 use iosdb_sim::internals::{
     choice::Stream,
@@ -32,7 +32,7 @@ pub(super) struct SimClient {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Connection {
+pub(super) struct ClientConnection {
     pub(super) client: u8,
     pub(super) endpoint: usize,
     pub(super) node: NodeId,
@@ -45,9 +45,9 @@ impl Cluster<'_> {
         for name in 0..self.setup.conditions.outstanding {
             // Each client knows one member, evenly distributed. If members forward requests, it stays with that one.
             let member = NodeId(name % nodes);
-            // Clients try another member after the same silence as members do.
+            // The attempt timeout of clients equals the election timeout.
             let try_timeout = self.setup.options().election_timeout;
-            // Members look for a new leader on their own, because that is the time to measure.
+            // Clients suggest no election, because the study measures the members' own failover time.
             let options = ClientOptions { try_timeout, suggest_election_after: 0, ..ClientOptions::default() };
             let seed = self.choose.u64(Stream::Endpoint, &[u64::from(name)]);
             let value = vec![b'x'; self.setup.conditions.payload];
@@ -60,8 +60,8 @@ impl Cluster<'_> {
                 payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
                 begun: (0, Time::ZERO),
             });
-            // The first requests come when there is a leader. A refused client would look for a member that accepts its
-            // requests and stay there.
+            // The first requests are sent after a leader is elected. A refused client would move to a member that
+            // accepts its requests and stay there.
             let begun = Time::ZERO + Span(WARM_UP.0 / 2);
             let at = begun + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(name)]));
             self.queue.put(at, Class::Ready, Scheduled::Begin { client: name });
@@ -73,7 +73,7 @@ impl Cluster<'_> {
     }
 
     /// A client sends its next request.
-    pub(super) fn ask(&mut self, name: u8) {
+    pub(super) fn submit_request(&mut self, name: u8) {
         let now = self.now();
         let client = self.client(name);
         client.begun = (client.begun.0 + 1, now);
@@ -83,7 +83,7 @@ impl Cluster<'_> {
             name,
             ClientInput::Submit {
                 operation,
-                ask: Ask::Write,
+                execution_mode: ExecutionMode::Write,
                 caller: Default::default(),
                 payload,
                 deadline,
@@ -93,7 +93,7 @@ impl Cluster<'_> {
     }
 
     /// A frame arrives at a client's machine.
-    pub(super) fn hand_to_client(&mut self, client: u8, content: Content) {
+    pub(super) fn deliver_to_client(&mut self, client: u8, content: Content) {
         let input = match content {
             Content::Response(connection, response) => match self.endpoint_of(connection) {
                 Some(endpoint) => ClientInput::Received { endpoint, response },
@@ -106,11 +106,11 @@ impl Cluster<'_> {
                 }
                 None => return,
             },
-            Content::Called { endpoint, attempt, connection } => {
+            Content::ConnectResult { endpoint, attempt, connection } => {
                 let (_, call) = &mut self.client(client).calls[endpoint];
                 match call.answered(endpoint, attempt, connection) {
                     Some(input) => input,
-                    None => return connection.into_iter().for_each(|connection| self.hang_up(connection)),
+                    None => return connection.into_iter().for_each(|connection| self.close_connection(connection)),
                 }
             }
             other => unreachable!("{other:?} is not for a client"),
@@ -152,20 +152,20 @@ impl Cluster<'_> {
         match output {
             ClientOutput::Connect { endpoint: EndpointId(endpoint) } => {
                 let (node, call) = &mut self.client(client).calls[endpoint];
-                *call = Call { attempt: call.attempt + 1, connection: None, calling: true };
+                *call = Call { attempt: call.attempt + 1, connection: None, is_connecting: true };
                 let (node, attempt) = (*node, call.attempt);
-                self.send(end, node.0, 0, Content::Call { endpoint, attempt });
+                self.send(end, node.0, 0, Content::Connect { endpoint, attempt });
             }
             ClientOutput::Disconnect { endpoint } => {
                 let (_, call) = &mut self.client(client).calls[endpoint.0];
-                call.calling = false;
+                call.is_connecting = false;
                 if let Some(connection) = call.connection.take() {
-                    self.hang_up(connection);
+                    self.close_connection(connection);
                 }
             }
             ClientOutput::Send { endpoint, request } => {
                 if let (node, Call { connection: Some(connection), .. }) = self.client(client).calls[endpoint.0] {
-                    let bytes = self.weight(&request);
+                    let bytes = self.encoded_size(&request);
                     self.send(end, node.0, bytes, Content::Request(connection, request));
                 }
             }
@@ -177,8 +177,8 @@ impl Cluster<'_> {
                 }
                 let (number, _) = self.client(client).begun;
                 let words = [u64::from(client), number];
-                let thinks = self.choose.span((Span::ZERO, THINK), Stream::Think, &words);
-                self.queue.put(now + thinks, Class::Ready, Scheduled::Begin { client });
+                let think_time = self.choose.span((Span::ZERO, THINK), Stream::Think, &words);
+                self.queue.put(now + think_time, Class::Ready, Scheduled::Begin { client });
             }
             ClientOutput::Learned { endpoint, address } => {
                 let mut members = (0..self.setup.nodes).map(NodeId);
@@ -193,10 +193,10 @@ impl Cluster<'_> {
         }
     }
 
-    /// The client closes a connection. The member learns it after everything that was sent before.
-    fn hang_up(&mut self, connection: ConnectionId) {
-        let Connection { client, node, .. } = self.connections[connection.0 as usize];
-        self.send(self.setup.nodes + client, node.0, 0, Content::HungUp(connection));
+    /// The client closes a connection. The close arrives after all earlier frames.
+    fn close_connection(&mut self, connection: ConnectionId) {
+        let ClientConnection { client, node, .. } = self.connections[connection.0 as usize];
+        self.send(self.setup.nodes + client, node.0, 0, Content::Closed(connection));
     }
 
     fn schedule_client(&mut self, name: u8) {

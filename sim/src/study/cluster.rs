@@ -8,7 +8,7 @@
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
 
 use super::{
-    clients::{Connection, SimClient},
+    clients::{ClientConnection, SimClient},
     meter::{Figures, Meter},
     setup::{Fault, SLOW, Setup},
     wires::Wires,
@@ -35,9 +35,9 @@ pub const WARM_UP: Span = Span::secs(4);
 #[derive(Debug)]
 pub(super) enum Scheduled {
     /// A frame reaches the switch.
-    Switch(Parcel),
+    Switch(Frame),
     /// A frame reaches its receiver.
-    Arrive(Parcel),
+    Arrive(Frame),
     Start {
         node: NodeId,
     },
@@ -69,9 +69,9 @@ pub(super) enum Scheduled {
     Measure,
 }
 
-/// A frame on its way. Endpoints are numbered: first members, then clients.
+/// A frame in flight. Endpoints are numbered: first members, then clients.
 #[derive(Debug)]
-pub(super) struct Parcel {
+pub(super) struct Frame {
     pub(super) from: u8,
     pub(super) to: u8,
     pub(super) bytes: u64,
@@ -84,9 +84,9 @@ pub(super) enum Content {
     Peer(PeerMessage),
     Request(ConnectionId, ClientRequest),
     Response(ConnectionId, ClientResponse),
-    Call { endpoint: usize, attempt: u32 },
-    Called { endpoint: usize, attempt: u32, connection: Option<ConnectionId> },
-    HungUp(ConnectionId),
+    Connect { endpoint: usize, attempt: u32 },
+    ConnectResult { endpoint: usize, attempt: u32, connection: Option<ConnectionId> },
+    Closed(ConnectionId),
     Broken(ConnectionId),
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Cluster<'a> {
     wires: Wires,
     members: Vec<Machine>,
     pub(super) clients: Vec<SimClient>,
-    pub(super) connections: Vec<Connection>,
+    pub(super) connections: Vec<ClientConnection>,
     pub(super) meter: Meter,
     encoder: Encoder,
     outputs: Vec<Output>,
@@ -129,7 +129,7 @@ pub fn run(setup: &Setup) -> Figures {
     while let Some(item) = cluster.queue.take(end) {
         cluster.process_item(item);
     }
-    cluster.meter.conclude(end, usize::from(cluster.leader.0), cluster.digest)
+    cluster.meter.finish(end, usize::from(cluster.leader.0), cluster.digest)
 }
 
 impl<'a> Cluster<'a> {
@@ -170,7 +170,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Runs until this many more requests are answered. Returns their figures and the number of snapshots taken.
-    pub(super) fn stretch(&mut self, requests: u64) -> (Figures, u64) {
+    pub(super) fn interval(&mut self, requests: u64) -> (Figures, u64) {
         let members = self.members.len();
         self.meter.begin(self.now());
         while self.meter.answered() < requests {
@@ -179,7 +179,7 @@ impl<'a> Cluster<'a> {
         }
         let meter = mem::replace(&mut self.meter, Meter::new(members));
         let snapshots = meter.snapshots();
-        (meter.conclude(self.now(), usize::from(self.leader.0), self.digest), snapshots)
+        (meter.finish(self.now(), usize::from(self.leader.0), self.digest), snapshots)
     }
 
     pub(super) fn events(&self) -> u64 {
@@ -199,8 +199,8 @@ impl<'a> Cluster<'a> {
         self.events += 1;
         self.digest = mix(self.digest.rotate_left(5) ^ self.now().0);
         match item {
-            Scheduled::Switch(parcel) => self.forward(parcel),
-            Scheduled::Arrive(parcel) => self.arrive(parcel),
+            Scheduled::Switch(frame) => self.forward(frame),
+            Scheduled::Arrive(frame) => self.arrive(frame),
             Scheduled::Start { node } => self.start(node),
             Scheduled::Link { node, peer, up } => self.feed(node, Input::Link { peer, up }),
             Scheduled::Turn { node } => {
@@ -214,7 +214,7 @@ impl<'a> Cluster<'a> {
             Scheduled::Timer { node } => self.timer(node),
             Scheduled::DiskDone { node, op } => self.disk_done(node, op),
             Scheduled::ClientTimer { client } => self.client_timer(client),
-            Scheduled::Begin { client } => self.ask(client),
+            Scheduled::Begin { client } => self.submit_request(client),
             Scheduled::Measure => self.measure(),
         }
     }
@@ -223,7 +223,7 @@ impl<'a> Cluster<'a> {
 
     /// Sends a message to each receiver and counts its bytes.
     fn broadcast(&mut self, from: NodeId, to: NodeSet, message: PeerMessage) {
-        let bytes = self.weight(&message);
+        let bytes = self.encoded_size(&message);
         let kind = Subject::of(&message).kind;
         for peer in to.iter() {
             self.meter.message(kind, bytes);
@@ -232,7 +232,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// The encoded size of a message in bytes.
-    pub(super) fn weight<M: Framed>(&mut self, message: &M) -> u64 {
+    pub(super) fn encoded_size<M: Framed>(&mut self, message: &M) -> u64 {
         let chunks = self.encoder.encode(message).expect("every message of the study is within the limits");
         chunks.iter().map(Bytes::len).sum::<usize>() as u64
     }
@@ -240,41 +240,41 @@ impl<'a> Cluster<'a> {
     pub(super) fn send(&mut self, from: u8, to: u8, bytes: u64, content: Content) {
         let now = self.now();
         if let Some(at) = self.wires.leave(now, usize::from(from), bytes) {
-            self.meter.sends(usize::from(from), bytes);
-            self.queue.put(at, Class::Ready, Scheduled::Switch(Parcel { from, to, bytes, content }));
+            self.meter.count_sent(usize::from(from), bytes);
+            self.queue.put(at, Class::Ready, Scheduled::Switch(Frame { from, to, bytes, content }));
         }
     }
 
-    fn forward(&mut self, parcel: Parcel) {
-        let (now, from, to) = (self.now(), usize::from(parcel.from), usize::from(parcel.to));
-        if let Some(at) = self.wires.forward(now, from, to, parcel.bytes) {
-            self.queue.put(at, Class::Ready, Scheduled::Arrive(parcel));
+    fn forward(&mut self, frame: Frame) {
+        let (now, from, to) = (self.now(), usize::from(frame.from), usize::from(frame.to));
+        if let Some(at) = self.wires.forward(now, from, to, frame.bytes) {
+            self.queue.put(at, Class::Ready, Scheduled::Arrive(frame));
         }
     }
 
-    fn arrive(&mut self, parcel: Parcel) {
-        let Parcel { from, to, bytes, content } = parcel;
-        self.meter.receives(usize::from(to), bytes);
+    fn arrive(&mut self, frame: Frame) {
+        let Frame { from, to, bytes, content } = frame;
+        self.meter.count_received(usize::from(to), bytes);
         match content {
             Content::Peer(message) => self.feed(NodeId(to), Input::Peer { from: NodeId(from), message }),
             Content::Request(connection, request) => self.feed(NodeId(to), Input::Client { connection, request }),
-            Content::HungUp(connection) => self.feed(NodeId(to), Input::Gone { connection }),
-            Content::Call { endpoint, attempt } => self.called(from, NodeId(to), endpoint, attempt),
-            content => self.hand_to_client(to - self.setup.nodes, content),
+            Content::Closed(connection) => self.feed(NodeId(to), Input::Gone { connection }),
+            Content::Connect { endpoint, attempt } => self.on_connect(from, NodeId(to), endpoint, attempt),
+            content => self.deliver_to_client(to - self.setup.nodes, content),
         }
     }
 
     /// A client opens a connection. A running member accepts it, a running machine without a member refuses it, and a
     /// machine without power stays silent.
-    fn called(&mut self, from: u8, to: NodeId, endpoint: usize, attempt: u32) {
+    fn on_connect(&mut self, from: u8, to: NodeId, endpoint: usize, attempt: u32) {
         let member = self.member(to);
         let (runs, powered) = (member.node.is_some(), member.powered);
         let connection = runs.then(|| {
-            self.connections.push(Connection { client: from - self.setup.nodes, endpoint, node: to });
+            self.connections.push(ClientConnection { client: from - self.setup.nodes, endpoint, node: to });
             ConnectionId(self.connections.len() as u64 - 1)
         });
         if powered {
-            self.send(to.0, from, 0, Content::Called { endpoint, attempt, connection });
+            self.send(to.0, from, 0, Content::ConnectResult { endpoint, attempt, connection });
         }
     }
 
@@ -324,7 +324,7 @@ impl<'a> Cluster<'a> {
         match output {
             Output::Send { to, message } => self.broadcast(id, to, message),
             Output::Reply { connection, response } => {
-                let bytes = self.weight(&response);
+                let bytes = self.encoded_size(&response);
                 let client = self.setup.nodes + self.connections[connection.0 as usize].client;
                 self.send(id.0, client, bytes, Content::Response(connection, response));
             }
@@ -338,11 +338,11 @@ impl<'a> Cluster<'a> {
     fn note(&mut self, id: NodeId, note: &Note) {
         match note {
             Note::Leading { view, .. } => {
-                self.meter.elects();
+                self.meter.count_election();
                 self.member(id).leading = Some(*view);
             }
             Note::SteppedDown { .. } => self.member(id).leading = None,
-            Note::SnapshotTaken { .. } => self.meter.takes_snapshot(),
+            Note::SnapshotTaken { .. } => self.meter.count_snapshot(),
             Note::Applied { index, state_hash, .. } => self.digest = mix(self.digest ^ index.0 ^ *state_hash),
             _ => {}
         }
@@ -353,9 +353,9 @@ impl<'a> Cluster<'a> {
         let member = self.member(id);
         // Between half and one and a half times the average, so that clients do not settle into a fixed cycle.
         let around = (Span(member.sync.0 / 2), Span(member.sync.0 / 2 * 3));
-        let takes = choose.span(around, Stream::DiskLatency, &[u64::from(id.0), op.0]);
-        if member.disk.submit(op, 1, action, takes) {
-            self.queue.put(now + takes, Class::Ready, Scheduled::DiskDone { node: id, op });
+        let latency = choose.span(around, Stream::DiskLatency, &[u64::from(id.0), op.0]);
+        if member.disk.submit(op, 1, action, latency) {
+            self.queue.put(now + latency, Class::Ready, Scheduled::DiskDone { node: id, op });
         }
     }
 
@@ -366,8 +366,8 @@ impl<'a> Cluster<'a> {
         }
         self.meter.syncs();
         let (_, next) = self.member(id).disk.complete(op);
-        if let Some((op, takes)) = next {
-            self.queue.put(now + takes, Class::Ready, Scheduled::DiskDone { node: id, op });
+        if let Some((op, latency)) = next {
+            self.queue.put(now + latency, Class::Ready, Scheduled::DiskDone { node: id, op });
         }
         self.feed(id, Input::Disk { op, result: DiskResult::Done });
     }
@@ -411,7 +411,7 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // Some conditions leave no room for a leader. The figures show this, whichever member is used here.
+        // Under some conditions no leader is elected. The figures show this, whichever member is used here.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;
@@ -435,7 +435,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// A node stops for good. If its machine has power, it notifies all peers and clients.
+    /// Stops a node permanently. If its machine has power, all peers and clients are notified.
     fn kill(&mut self, id: NodeId, powered: bool) {
         let now = self.now();
         let member = self.member(id);
@@ -448,7 +448,7 @@ impl<'a> Cluster<'a> {
             self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: false });
         }
         for position in 0..self.connections.len() {
-            let Connection { client, node, .. } = self.connections[position];
+            let ClientConnection { client, node, .. } = self.connections[position];
             if node == id {
                 self.send(id.0, self.setup.nodes + client, 0, Content::Broken(ConnectionId(position as u64)));
             }

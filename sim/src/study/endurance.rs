@@ -1,7 +1,7 @@
 //! Endurance test: one cluster commits a million requests, and neither the cost of a commit nor the size of the cluster
 //! may grow.
 //!
-//! The run is divided into ten stretches of equal work. Exact counts are checked: events, messages, bytes and disk
+//! The run is divided into ten intervals of equal work. Exact counts are checked: events, messages, bytes and disk
 //! operations per commit, latency in simulated time, and the size of the disks. Memory is checked as well, because a
 //! leak shows regardless of the machine's load. Processor time is only printed, because it depends on that load.
 
@@ -14,16 +14,16 @@ use super::{
 use iosdb_core::Span;
 use std::fmt::Write;
 
-/// The number of stretches in a run.
-const STRETCHES: u64 = 10;
-/// The permitted relative difference between the first and the last stretch: session ids and log indexes grow with the
+/// The number of intervals in a run.
+const INTERVALS: u64 = 10;
+/// The permitted relative difference between the first and the last interval: session ids and log indexes grow with the
 /// age of the cluster and take more bytes.
 const DRIFT: f64 = 0.05;
 /// Size of a log segment in bytes; small, so that undeleted segments show soon.
 const SEGMENT: u64 = 128 << 10;
 /// The permitted difference in disk size, because snapshots and segments come and go.
 const DISK_SLACK: u64 = 4 * SEGMENT;
-/// The permitted growth in memory after the first stretch: allocators keep freed memory, and the peak comes late.
+/// The permitted growth in memory after the first interval: allocators keep freed memory, and the peak comes late.
 const MEMORY_SLACK: u64 = 16 << 20;
 
 /// The resources this process has used so far; `None` where the system does not report them.
@@ -37,7 +37,7 @@ pub struct Usage {
 
 /// One tenth of the run.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Stretch {
+pub struct Interval {
     pub figures: Figures,
     /// The number of queue items processed.
     pub events: u64,
@@ -66,29 +66,29 @@ pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
     Setup { nodes: 3, replication: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
 }
 
-/// Runs a cluster for this many commits, in stretches. `usage` is called after each.
-pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Stretch> {
+/// Runs a cluster for this many commits, in intervals. `usage` is called after each.
+pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interval> {
     let mut cluster = Cluster::new(setup);
     cluster.warm_up();
     let mut before = usage();
-    let mut stretches = Vec::new();
-    for nth in 0..STRETCHES {
-        let requests = commits * (nth + 1) / STRETCHES - commits * nth / STRETCHES;
+    let mut intervals = Vec::new();
+    for nth in 0..INTERVALS {
+        let requests = commits * (nth + 1) / INTERVALS - commits * nth / INTERVALS;
         let events = cluster.events();
-        let (figures, snapshots) = cluster.stretch(requests);
+        let (figures, snapshots) = cluster.interval(requests);
         let now = usage();
         let processor = now.processor.zip(before.processor).map(|(now, before)| now.saturating_sub(before));
         let (events, disk) = (cluster.events() - events, cluster.disk_bytes());
-        stretches.push(Stretch { figures, events, snapshots, disk, processor, memory: now.memory });
+        intervals.push(Interval { figures, events, snapshots, disk, processor, memory: now.memory });
         before = now;
     }
-    stretches
+    intervals
 }
 
 /// A figure per commit that is printed and compared.
 struct Column {
     name: &'static str,
-    of: fn(&Stretch) -> f64,
+    of: fn(&Interval) -> f64,
 }
 
 const COLUMNS: [Column; 5] = [
@@ -99,9 +99,9 @@ const COLUMNS: [Column; 5] = [
     Column { name: "p99 us", of: |it| it.figures.latency[2].0 as f64 / 1e3 },
 ];
 
-/// Compares the last stretch with the first.
-pub fn findings(stretches: &[Stretch]) -> Vec<Finding> {
-    let [first, .., last] = stretches else { return Vec::new() };
+/// Compares the last interval with the first.
+pub fn findings(intervals: &[Interval]) -> Vec<Finding> {
+    let [first, .., last] = intervals else { return Vec::new() };
     let mut findings: Vec<Finding> = COLUMNS
         .iter()
         .map(|Column { name, of }| {
@@ -122,8 +122,8 @@ pub fn findings(stretches: &[Stretch]) -> Vec<Finding> {
     }
     findings.push(Finding {
         claim: "every tenth took snapshots, and no request failed".into(),
-        found: format!("{} snapshots", stretches.iter().map(|stretch| stretch.snapshots).sum::<u64>()),
-        holds: stretches.iter().all(|stretch| stretch.snapshots > 0 && stretch.figures.failed == 0),
+        found: format!("{} snapshots", intervals.iter().map(|interval| interval.snapshots).sum::<u64>()),
+        holds: intervals.iter().all(|interval| interval.snapshots > 0 && interval.figures.failed == 0),
     });
     findings
 }
@@ -132,18 +132,18 @@ fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// All stretches as a table, followed by the findings.
-pub fn text(stretches: &[Stretch], findings: &[Finding]) -> String {
+/// All intervals as a table, followed by the findings.
+pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
     let mut text = format!("{:>8}{:>9}", "tenth", "commits");
     COLUMNS.iter().for_each(|column| text += &format!("{:>14}", column.name));
     text += &format!("{:>11}{:>10}{:>12}{:>10}\n", "snapshots", "disk MiB", "memory MiB", "CPU us");
-    for (nth, stretch) in (1..).zip(stretches) {
-        let _ = write!(text, "{nth:>8}{:>9}", stretch.figures.commits);
-        COLUMNS.iter().for_each(|column| text += &format!("{:>14.2}", (column.of)(stretch)));
+    for (nth, interval) in (1..).zip(intervals) {
+        let _ = write!(text, "{nth:>8}{:>9}", interval.figures.commits);
+        COLUMNS.iter().for_each(|column| text += &format!("{:>14.2}", (column.of)(interval)));
         let shown = |value: Option<f64>| value.map_or("-".into(), |value| format!("{value:.2}"));
-        let processor = stretch.processor.map(|nanos| stretch.figures.per_commit(nanos) / 1e3);
-        let (disk, memory) = (mib(stretch.disk), shown(stretch.memory.map(mib)));
-        let _ = writeln!(text, "{:>11}{disk:>10.2}{memory:>12}{:>10}", stretch.snapshots, shown(processor));
+        let processor = interval.processor.map(|nanos| interval.figures.per_commit(nanos) / 1e3);
+        let (disk, memory) = (mib(interval.disk), shown(interval.memory.map(mib)));
+        let _ = writeln!(text, "{:>11}{disk:>10.2}{memory:>12}{:>10}", interval.snapshots, shown(processor));
     }
     text += "\nEvents, messages, bytes, disk operations and processor time are per commit.\n\n";
     for finding in findings {
@@ -158,41 +158,41 @@ mod tests {
     use super::*;
 
     /// Too short for a check of the 99th percentile, which here depends on a few random delays.
-    fn short(snapshot_interval: u64) -> Vec<Stretch> {
+    fn short(snapshot_interval: u64) -> Vec<Interval> {
         run(&setup(snapshot_interval, 1), 20_000, &Usage::default)
     }
 
     #[test]
-    fn a_cluster_with_snapshots_costs_no_more_at_the_end_than_at_the_start() {
-        let stretches = short(100);
-        let findings = findings(&stretches);
+    fn cost_per_commit_does_not_grow_with_snapshots() {
+        let intervals = short(100);
+        let findings = findings(&intervals);
         let holds = |finding: &Finding| finding.holds || finding.claim.starts_with("p99");
-        assert!(findings.iter().all(holds), "{}", text(&stretches, &findings));
-        assert_eq!(stretches, short(100), "it is a function of its setup");
+        assert!(findings.iter().all(holds), "{}", text(&intervals, &findings));
+        assert_eq!(intervals, short(100), "it is a function of its setup");
     }
 
     #[test]
     fn the_99th_percentile_of_latency_does_not_grow() {
-        let stretches = run(&setup(10_000, 1), 100_000, &Usage::default);
-        let findings = findings(&stretches);
-        assert!(findings.iter().all(|finding| finding.holds), "{}", text(&stretches, &findings));
+        let intervals = run(&setup(10_000, 1), 100_000, &Usage::default);
+        let findings = findings(&intervals);
+        assert!(findings.iter().all(|finding| finding.holds), "{}", text(&intervals, &findings));
     }
 
     #[test]
     fn growth_without_snapshots_is_reported() {
-        let stretches = short(0);
-        let findings = findings(&stretches);
+        let intervals = short(0);
+        let findings = findings(&intervals);
         let fails = |name: &str| findings.iter().any(|finding| finding.claim.starts_with(name) && !finding.holds);
-        assert!(fails("disk") && fails("every tenth"), "{}", text(&stretches, &findings));
-        assert!(!fails("events"), "{}", text(&stretches, &findings));
+        assert!(fails("disk") && fails("every tenth"), "{}", text(&intervals, &findings));
+        assert!(!fails("events"), "{}", text(&intervals, &findings));
     }
 
     #[test]
     fn growing_memory_is_reported() {
-        let mut stretches = short(100);
-        for (nth, stretch) in (0..).zip(&mut stretches) {
-            stretch.memory = Some(nth * MEMORY_SLACK / 8);
+        let mut intervals = short(100);
+        for (nth, interval) in (0..).zip(&mut intervals) {
+            interval.memory = Some(nth * MEMORY_SLACK / 8);
         }
-        assert!(findings(&stretches).iter().any(|finding| finding.claim.starts_with("memory") && !finding.holds));
+        assert!(findings(&intervals).iter().any(|finding| finding.claim.starts_with("memory") && !finding.holds));
     }
 }

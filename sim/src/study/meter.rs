@@ -84,7 +84,7 @@ impl Meter {
         self.latencies.len() as u64
     }
 
-    pub fn takes_snapshot(&mut self) {
+    pub fn count_snapshot(&mut self) {
         self.snapshots += u64::from(self.since.is_some());
     }
 
@@ -99,14 +99,14 @@ impl Meter {
     }
 
     /// A member or a client sends. Bytes of clients are not counted.
-    pub fn sends(&mut self, from: usize, bytes: u64) {
+    pub fn count_sent(&mut self, from: usize, bytes: u64) {
         if let Some(sent) = self.sent.get_mut(from).filter(|_| self.since.is_some()) {
             *sent += bytes;
         }
     }
 
     /// A member or a client receives. Bytes of clients are not counted.
-    pub fn receives(&mut self, to: usize, bytes: u64) {
+    pub fn count_received(&mut self, to: usize, bytes: u64) {
         if let Some(received) = self.received.get_mut(to).filter(|_| self.since.is_some()) {
             *received += bytes;
         }
@@ -124,7 +124,7 @@ impl Meter {
         self.syncs += u64::from(self.since.is_some());
     }
 
-    pub fn elects(&mut self) {
+    pub fn count_election(&mut self) {
         self.elections += u64::from(self.since.is_some());
     }
 
@@ -143,7 +143,7 @@ impl Meter {
     }
 
     /// Computes the figures. `leader` is the leader at the start of the measurement.
-    pub fn conclude(mut self, now: Time, leader: usize, digest: u64) -> Figures {
+    pub fn finish(mut self, now: Time, leader: usize, digest: u64) -> Figures {
         self.latencies.sort_unstable();
         let total = |position: usize| self.sent[position] + self.received[position];
         Figures {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_values_that_were_seen() {
+    fn percentiles_are_observed_values() {
         let hundred: Vec<Span> = (1..=100).map(Span).collect();
         assert_eq!([50, 90, 99].map(|percent| percentile(&hundred, percent).0), [50, 90, 99]);
         assert_eq!(percentile(&hundred[..1], 99), Span(1));
@@ -183,19 +183,19 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_gap_reaches_to_the_end_and_nothing_before_the_begin_counts() {
+    fn longest_gap_includes_the_tail_and_warm_up_is_excluded() {
         let mut meter = Meter::new(2);
-        meter.sends(0, 99);
+        meter.count_sent(0, 99);
         meter.done(Time(0), Time(5));
         meter.begin(Time(100));
         for at in [110, 115] {
             meter.done(Time(105), Time(at));
         }
         for (from, bytes) in [(0, 7), (1, 5), (2, 1000)] {
-            meter.sends(from, bytes);
+            meter.count_sent(from, bytes);
         }
-        meter.receives(1, 4);
-        let figures = meter.conclude(Time(200), 0, 1);
+        meter.count_received(1, 4);
+        let figures = meter.finish(Time(200), 0, 1);
         assert_eq!((figures.commits, figures.gap, figures.measured), (2, Span(85), Span(100)));
         assert_eq!((figures.busiest, figures.leader_sent), (9, 7));
         assert_eq!(figures.latency, [Span(5), Span(10), Span(10)]);

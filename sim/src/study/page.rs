@@ -71,11 +71,11 @@ fn plots(study: &Study) -> Vec<Plot> {
     let busiest: (&str, Quantity) = ("bytes of the busiest member, per commit", |it| it.per_commit(it.busiest));
     let messages: (&str, Quantity) = ("messages between members, per commit", |it| it.per_commit(it.messages));
     let mut plots = Vec::new();
-    for (up, of) in [throughput, latency, leader, busiest, messages] {
-        plots.push(by_nodes(study, "a majority", Setup::majority, up, of));
+    for (y_label, of) in [throughput, latency, leader, busiest, messages] {
+        plots.push(by_nodes(study, "a majority", Setup::majority, y_label, of));
     }
-    for (up, of) in [throughput, latency, leader] {
-        plots.push(by_quorum(study, *largest, up, of));
+    for (y_label, of) in [throughput, latency, leader] {
+        plots.push(by_quorum(study, *largest, y_label, of));
     }
     plots.push(by_nodes(study, "Q2 = 2", |_| 2, throughput.0, throughput.1));
     plots
@@ -85,28 +85,28 @@ fn is_cell(run: &Run) -> bool {
     run.part == super::Part::Grid
 }
 
-fn by_nodes(study: &Study, what: &str, replication: fn(u8) -> u8, up: &str, of: Quantity) -> Plot {
+fn by_nodes(study: &Study, what: &str, replication: fn(u8) -> u8, y_label: &str, of: Quantity) -> Plot {
     let series = |mode: &Mode| {
         let point = |nodes: &u8| Some((f64::from(*nodes), of(study.cell(*nodes, replication(*nodes), *mode)?)));
         Series { name: mode.name.to_string(), points: study.plan.nodes.iter().filter_map(point).collect() }
     };
     Plot {
-        title: format!("{up}; {what} replicates"),
-        across: "members".to_string(),
-        up: up.to_string(),
+        title: format!("{y_label}; {what} replicates"),
+        x_label: "members".to_string(),
+        y_label: y_label.to_string(),
         series: study.plan.modes.iter().map(series).collect(),
     }
 }
 
-fn by_quorum(study: &Study, nodes: u8, up: &str, of: Quantity) -> Plot {
+fn by_quorum(study: &Study, nodes: u8, y_label: &str, of: Quantity) -> Plot {
     let series = |mode: &Mode| {
         let point = |replication: u8| Some((f64::from(replication), of(study.cell(nodes, replication, *mode)?)));
         Series { name: mode.name.to_string(), points: (1..=Setup::majority(nodes)).filter_map(point).collect() }
     };
     Plot {
-        title: format!("{up}; {nodes} members"),
-        across: "phase 2 quorum (Q2)".to_string(),
-        up: up.to_string(),
+        title: format!("{y_label}; {nodes} members"),
+        x_label: "phase 2 quorum (Q2)".to_string(),
+        y_label: y_label.to_string(),
         series: study.plan.modes.iter().map(series).collect(),
     }
 }

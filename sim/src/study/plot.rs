@@ -13,9 +13,9 @@ pub struct Series {
 pub struct Plot {
     pub title: String,
     /// The label of the horizontal axis, which shows whole numbers.
-    pub across: String,
+    pub x_label: String,
     /// The label of the vertical axis, which starts at zero.
-    pub up: String,
+    pub y_label: String,
     pub series: Vec<Series>,
 }
 
@@ -77,11 +77,11 @@ impl Plot {
             svg,
             r#"<text x="{middle}" y="{:.1}" class="tick mid">{}</text>"#,
             HEIGHT - 10.0,
-            escape(&self.across)
+            escape(&self.x_label)
         )?;
         let half = (TOP + floor) / 2.0;
-        let up = escape(&self.up);
-        writeln!(svg, r#"<text transform="translate(12 {half}) rotate(-90)" class="tick mid">{up}</text>"#)?;
+        let y_label = escape(&self.y_label);
+        writeln!(svg, r#"<text transform="translate(12 {half}) rotate(-90)" class="tick mid">{y_label}</text>"#)?;
         for (series, (colour, dashes)) in self.series.iter().zip(STROKES.iter().cycle()) {
             let line: Vec<String> = series.points.iter().map(|(a, b)| format!("{:.1},{:.1}", x(*a), y(*b))).collect();
             let style = format!(r#"stroke="{colour}" stroke-dasharray="{dashes}""#);
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn every_point_is_within_the_frame_and_text_is_escaped() {
         let series = Series { name: "a<b".into(), points: vec![(3.0, 10.0), (10.0, 0.0)] };
-        let plot = Plot { title: "t & u".into(), across: "n".into(), up: "y".into(), series: vec![series] };
+        let plot = Plot { title: "t & u".into(), x_label: "n".into(), y_label: "y".into(), series: vec![series] };
         let svg = plot.svg();
         assert!(svg.contains(r#"points="58.0,30.0 448.0,256.0""#), "{svg}");
         assert!(svg.contains("t &amp; u") && svg.contains("a&lt;b"), "{svg}");

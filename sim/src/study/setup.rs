@@ -70,9 +70,9 @@ pub enum Fault {
     LeaderKilled,
     /// L's machine loses power; nobody is notified.
     LeaderSilent,
-    /// All links between members are cut, except those of a.
+    /// All links between members are cut, except those of `a`.
     QuorumLost,
-    /// The same, and L is cut off completely.
+    /// Like `QuorumLost`, but L is cut off completely.
     Constrained,
     /// Only links between neighbours remain: L-a-b-...
     Chained,
@@ -82,9 +82,9 @@ pub enum Fault {
     LeaderMute,
     /// All messages from members to L are lost.
     LeaderDeaf,
-    /// The machine of a loses power.
+    /// The machine of follower `a` loses power.
     FollowerDead,
-    /// a has a tenth of the bandwidth, ten times the network latency, and a disk that is ten times slower.
+    /// Follower `a` has a tenth of the bandwidth, ten times the network latency, and a disk that is ten times slower.
     FollowerSlow,
 }
 
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_partitions_leave_the_links_they_are_known_for() {
+    fn partial_partitions_keep_the_expected_links() {
         assert_eq!(pairs(Fault::None, 3), "La Lb ab");
         assert_eq!(pairs(Fault::QuorumLost, 5), "La ab ac ad");
         assert_eq!(pairs(Fault::Constrained, 5), "ab ac ad");

@@ -19,7 +19,7 @@ fn small(parts: &[Part], nodes: &[u8]) -> Plan {
 }
 
 #[test]
-fn a_study_is_the_same_on_any_number_of_threads_and_another_with_another_seed() {
+fn study_depends_on_seed_but_not_on_thread_count() {
     let plan = small(&[Part::Grid], &[3]);
     let one = plan.clone().run(1, &|| {});
     assert_eq!(one, plan.clone().run(3, &|| {}));
@@ -27,7 +27,7 @@ fn a_study_is_the_same_on_any_number_of_threads_and_another_with_another_seed() 
 }
 
 #[test]
-fn the_published_shape_of_small_quorums_thrift_and_delegation() {
+fn results_match_published_quorum_thrifty_and_delegation_claims() {
     let study = small(&[Part::Grid], &[3, 5, 9]).run(2, &|| {});
     let majority = |nodes, mode| study.cell(nodes, Setup::majority(nodes), mode).unwrap();
     for mode in MODES {
@@ -47,7 +47,7 @@ fn the_published_shape_of_small_quorums_thrift_and_delegation() {
 }
 
 #[test]
-fn a_claim_that_does_not_hold_is_said_to_fail() {
+fn failed_claim_is_reported() {
     let mut study = small(&[Part::Grid], &[3]).run(2, &|| {});
     study.runs.iter_mut().for_each(|run| run.figures.commits = 5);
     let findings: Vec<Finding> = findings(&study);
@@ -70,7 +70,7 @@ fn clients_are_answered_again_after_the_leader_is_lost() {
 }
 
 #[test]
-fn text_csv_and_page_hold_every_run() {
+fn text_csv_and_html_contain_every_run() {
     let study = small(&[Part::Grid, Part::Followers], &[3, 4]).run(2, &|| {});
     let findings = findings(&study);
     let text = table::text(&study, &findings);

@@ -48,12 +48,12 @@ impl Wires {
 
     /// Sends a frame. Returns the time of its arrival at the switch, or `None` if the sender's buffer is full.
     pub fn leave(&mut self, now: Time, from: usize, bytes: u64) -> Option<Time> {
-        let (taking, hop) = self.costs(from, bytes);
+        let (transmit_time, hop) = self.costs(from, bytes);
         let wire = &mut self.wires[from];
         if wire.up_free.since(now) > BACKLOG_MAX {
             return None;
         }
-        wire.up_free = wire.up_free.max(now) + taking;
+        wire.up_free = wire.up_free.max(now) + transmit_time;
         Some(wire.up_free + hop)
     }
 
@@ -63,9 +63,9 @@ impl Wires {
         if self.is_cut(from, to) {
             return None;
         }
-        let (taking, hop) = self.costs(to, bytes);
+        let (transmit_time, hop) = self.costs(to, bytes);
         let wire = &mut self.wires[to];
-        wire.down_free = wire.down_free.max(now) + taking;
+        wire.down_free = wire.down_free.max(now) + transmit_time;
         Some(wire.down_free + hop)
     }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_is_one_way_and_a_slow_end_is_slow_both_ways() {
+    fn cut_is_one_way_and_slowdown_is_two_way() {
         let mut wires = wires();
         wires.cut(0, 1);
         assert_eq!(wires.forward(ms(6), 0, 1, 1250), None);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_takes_a_minute_of_sending_and_no_more() {
+    fn send_buffer_is_limited_to_one_minute() {
         let mut wires = wires();
         let minute = 75_000_000;
         assert!(wires.leave(ms(0), 0, minute).is_some() && wires.leave(ms(0), 0, minute).is_some());

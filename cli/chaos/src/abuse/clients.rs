@@ -18,18 +18,18 @@ use std::{
 /// The key that `deaf` connections read again and again.
 pub const LARGE_KEY: &[u8] = b"bench/large";
 /// The size of its value in bytes.
-pub const LARGE: usize = 512 << 10;
+pub const LARGE_VALUE_SIZE: usize = 512 << 10;
 /// Reads that a `deaf` connection sends at a time.
 const READS_PER_BURST: usize = 200;
 /// The preface of an HTTP/2 connection, and an empty SETTINGS frame.
-const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// Bytes of the preface that a client sends if it stops during the handshake.
-const PART_OF_HTTP2: usize = 20;
+const PARTIAL_PREFACE_LEN: usize = 20;
 /// Bytes that a `garbage` connection sends at a time.
 const GARBAGE_SIZE: usize = 4096;
 /// Timeout for connecting, and for the first answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each active connection sends once in this many ticks.
+/// Each active connection sends once per this many ticks.
 const TICKS: usize = 1000;
 const TICK: Duration = Duration::from_millis(1);
 
@@ -42,7 +42,7 @@ pub struct ClientCounts {
     pub garbage: usize,
     /// Request much data and never read it; reconnect when they are closed.
     pub deaf: usize,
-    /// Clients of etcd: they send garbage, or stop during the handshake, or never read, each a third.
+    /// etcd clients. A third each sends garbage, stalls in the handshake, or never reads.
     pub etcd: usize,
 }
 
@@ -61,12 +61,12 @@ pub struct Targets {
 
 /// The behaviour of the member towards the abusive connections.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Observed {
+pub struct AbuseStats {
     /// Idle connections that were still open at the end.
     pub idle_held: usize,
     /// The number of times that a connection was closed after sending garbage.
     pub garbage_closed: usize,
-    /// The same for clients of etcd.
+    /// The number of times that an etcd connection was closed after sending garbage.
     pub etcd_garbage_closed: usize,
     /// The number of times that a client of etcd was closed because it did not complete its handshake.
     pub handshakes_closed: usize,
@@ -75,16 +75,16 @@ pub struct Observed {
 /// The open connections, and the thread that sends on the active ones.
 pub struct AbusiveClients {
     idle: Vec<TcpStream>,
-    active: JoinHandle<Observed>,
-    /// Dropping it stops the thread.
+    active: JoinHandle<AbuseStats>,
+    /// Dropping the sender stops the thread.
     stop: Sender<()>,
 }
 
 impl AbusiveClients {
     /// Connects to a member. All idle connections are open when this returns.
-    pub fn connect(targets: Targets, size: ClientCounts) -> io::Result<Self> {
+    pub fn connect(targets: Targets, counts: ClientCounts) -> io::Result<Self> {
         let hello = frame(&ClientRequest::new(0, Body::Hello));
-        let idle = (0..size.idle).map(|_| {
+        let idle = (0..counts.idle).map(|_| {
             let mut socket = connect(targets.client)?;
             socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
             socket.write_all(&hello)?;
@@ -94,16 +94,16 @@ impl AbusiveClients {
         });
         let idle = idle.collect::<io::Result<Vec<_>>>()?;
         let (stop, stopped) = channel();
-        let active = move || ActiveClients::new(targets, size).run(&stopped);
+        let active = move || ActiveClients::new(targets, counts).run(&stopped);
         let active = std::thread::Builder::new().name("abuse".to_owned()).spawn(active)?;
         Ok(Self { idle, active, stop })
     }
 
     /// Closes all connections, and returns the observations.
-    pub fn disconnect(self) -> Observed {
+    pub fn disconnect(self) -> AbuseStats {
         drop(self.stop);
         let observed = self.active.join().expect("the thread does not panic");
-        Observed {
+        AbuseStats {
             idle_held: self.idle.into_iter().filter_map(|mut socket| is_open(&mut socket).then_some(())).count(),
             ..observed
         }
@@ -115,16 +115,16 @@ struct ActiveClients {
     targets: Targets,
     /// First the `garbage` connections, then the `deaf` ones, then clients of etcd. `None` if not connected.
     sockets: Vec<Option<TcpStream>>,
-    size: ClientCounts,
+    counts: ClientCounts,
     payloads: [Vec<u8>; 4],
     read_requests: Vec<u8>,
     /// A request of a client of etcd for the same value.
     range_request: Vec<u8>,
-    observed: Observed,
+    observed: AbuseStats,
 }
 
 impl ActiveClients {
-    fn new(targets: Targets, size: ClientCounts) -> Self {
+    fn new(targets: Targets, counts: ClientCounts) -> Self {
         let noise = (0..GARBAGE_SIZE as u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         // Besides random bytes: the beginning of a large request, repeated braces, and another protocol.
         let mut large = frame(&ClientRequest::new(
@@ -136,17 +136,17 @@ impl ActiveClients {
         let payload = encode(&[Operation::get(LARGE_KEY)]).expect("it is short");
         Self {
             targets,
-            sockets: (0..size.garbage + size.deaf + size.etcd).map(|_| None).collect(),
-            size,
+            sockets: (0..counts.garbage + counts.deaf + counts.etcd).map(|_| None).collect(),
+            counts,
             payloads: [noise, large, vec![b'{'; GARBAGE_SIZE], tls],
             read_requests: frame(&ClientRequest::new(0, Body::Read { mode: ReadMode::Leader, payload }))
                 .repeat(READS_PER_BURST),
             range_request: range_request(),
-            observed: Observed::default(),
+            observed: AbuseStats::default(),
         }
     }
 
-    fn run(mut self, stopped: &Receiver<()>) -> Observed {
+    fn run(mut self, stopped: &Receiver<()>) -> AbuseStats {
         for tick in 0.. {
             (tick % TICKS..self.sockets.len()).step_by(TICKS).for_each(|number| self.act(number));
             if stopped.recv_timeout(TICK) != Err(RecvTimeoutError::Timeout) {
@@ -157,20 +157,20 @@ impl ActiveClients {
     }
 
     fn act(&mut self, number: usize) {
-        if let Some(number) = number.checked_sub(self.size.garbage + self.size.deaf) {
+        if let Some(number) = number.checked_sub(self.counts.garbage + self.counts.deaf) {
             return self.act_as_etcd(number);
         }
-        let is_deaf = number >= self.size.garbage;
+        let is_deaf = number >= self.counts.garbage;
         let bytes = if is_deaf { &self.read_requests } else { &self.payloads[number % self.payloads.len()] };
         let socket = self.sockets[number].take().map_or_else(|| connect(self.targets.client), Ok);
         // A refused connection is tried again at its next turn.
         let Ok(mut socket) = socket else { return };
         let sent = socket.set_nonblocking(true).and_then(|()| socket.write(bytes));
-        let is_over = match sent {
+        let is_closed = match sent {
             Err(error) => error.kind() != ErrorKind::WouldBlock,
             Ok(_) => !is_deaf && !is_open(&mut socket),
         };
-        if is_over {
+        if is_closed {
             self.observed.garbage_closed += usize::from(!is_deaf);
         } else {
             self.sockets[number] = Some(socket);
@@ -179,14 +179,14 @@ impl ActiveClients {
 
     /// Sends once on each connection, and connects again when it is closed.
     fn act_as_etcd(&mut self, number: usize) {
-        let Observed { etcd_garbage_closed, handshakes_closed, .. } = &mut self.observed;
-        // A client that never reads does not notice the end.
+        let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.observed;
+        // A client that never reads does not notice the close.
         let (bytes, closed) = match number % 3 {
             0 => (&self.payloads[0][..], Some(etcd_garbage_closed)),
-            1 => (&HTTP2[..PART_OF_HTTP2], Some(handshakes_closed)),
+            1 => (&HTTP2_PREFACE[..PARTIAL_PREFACE_LEN], Some(handshakes_closed)),
             _ => (&self.range_request[..], None),
         };
-        let slot = &mut self.sockets[self.size.garbage + self.size.deaf + number];
+        let slot = &mut self.sockets[self.counts.garbage + self.counts.deaf + number];
         if let Some(closed) = closed
             && slot.take_if(|socket| !is_open(socket)).is_some()
         {
@@ -210,7 +210,7 @@ fn range_request() -> Vec<u8> {
     let headers = [&[0x83, 0x86, 0x04, PATH.len() as u8][..], PATH.as_bytes(), b"\x41\x01h"].concat();
     let range = [&[10, LARGE_KEY.len() as u8][..], LARGE_KEY].concat();
     let message = [&[0, 0, 0, 0, range.len() as u8][..], &range].concat();
-    [HTTP2, &frame(1, 4, &headers), &frame(0, 1, &message)].concat()
+    [HTTP2_PREFACE, &frame(1, 4, &headers), &frame(0, 1, &message)].concat()
 }
 
 fn frame<M: Framed>(message: &M) -> Vec<u8> {

@@ -8,7 +8,7 @@
 mod clients;
 
 use clap::Args;
-use clients::{AbusiveClients, ClientCounts, LARGE, LARGE_KEY, Observed, Targets};
+use clients::{AbuseStats, AbusiveClients, ClientCounts, LARGE_KEY, LARGE_VALUE_SIZE, Targets};
 use iosdb::{
     bench::{
         cpu::Servers,
@@ -40,8 +40,8 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
 /// Memory that a member may need for a connection of a client of etcd, besides unread replies.
 const ETCD_BYTES: usize = 64 << 10;
-/// The same for a reply that is never read: the allocator rounds its length up, and a part waits for the socket.
-const UNREAD_BYTES: usize = LARGE + LARGE / 2;
+/// Memory for a reply that is never read: the allocator rounds its length up, and a part waits for the socket.
+const UNREAD_BYTES: usize = LARGE_VALUE_SIZE + LARGE_VALUE_SIZE / 2;
 const WARM_UP: Span = Span::millis(500);
 
 #[derive(Args, Clone, Debug)]
@@ -83,32 +83,32 @@ pub struct BenchAbuse {
 
 /// Runs the benchmark. The exit code is [`Exit::Unhealthy`] if a limit was exceeded.
 pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> {
-    let is_local = local::is_wanted(global);
-    let size = ClientCounts {
+    let is_local = local::is_needed(global);
+    let counts = ClientCounts {
         idle: bench.idle as usize,
         garbage: bench.garbage as usize,
         deaf: bench.deaf as usize,
         etcd: if is_local { bench.etcd as usize } else { 0 },
     };
-    let wanted = (size.all() + OTHER_FILES) as u64;
-    if let Some(most) = raise_file_limit(wanted).filter(|most| *most < wanted) {
+    let wanted = (counts.all() + OTHER_FILES) as u64;
+    if let Some(highest) = raise_file_limit(wanted).filter(|highest| *highest < wanted) {
         let message = format!(
-            "{} connections need {wanted} open files, but the system allows {most}: use fewer connections, or raise \
+            "{} connections need {wanted} open files, but the system allows {highest}: use fewer connections, or raise \
              the hard limit (ulimit -Hn)",
-            size.all()
+            counts.all()
         );
         return Err(CommandError::new(Exit::Usage, message));
     }
     if !is_local {
         let endpoints = connection::endpoints(global)?;
         connection::check_ports(&endpoints)?;
-        return on_cluster(global, bench, size, &endpoints, &[], || Ok(()));
+        return on_cluster(global, bench, counts, &endpoints, &[], || Ok(()));
     }
     let directory = TempDir::create(&bench.data)?;
     let addresses = Addresses::free(bench.nodes)?;
     let mut cluster = local::start(&addresses, Persistence::default(), &directory)?;
     let etcd: Vec<String> = addresses.iter().map(|member| member.etcd.to_string()).collect();
-    on_cluster(global, bench, size, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
+    on_cluster(global, bench, counts, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
 }
 
 /// `etcd` has the addresses for clients of etcd in the order of the endpoints, or none. `check` fails if a member of a
@@ -116,13 +116,13 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
 fn on_cluster(
     global: &Global,
     bench: &BenchAbuse,
-    size: ClientCounts,
+    counts: ClientCounts,
     endpoints: &[String],
     etcd: &[String],
     mut check: impl FnMut() -> Result<(), CommandError>,
 ) -> Result<Exit, CommandError> {
     let global = Global { endpoints: endpoints.to_vec(), ..global.clone() };
-    write_large(&global).or_else(|failure| check().and(Err(failure)))?;
+    write_large(&global).or_else(|error| check().and(Err(error)))?;
     let client = leader(endpoints)?;
     let position = endpoints.iter().position(|endpoint| *endpoint == client.to_string());
     let etcd = position.and_then(|position| etcd.get(position)).map_or(Ok(client), |address| resolve(address))?;
@@ -134,7 +134,7 @@ fn on_cluster(
     for _ in 0..bench.turns {
         let without = load::run(&plan, &servers, None, &mut |_, _| {})?;
         baseline.get_or_insert_with(|| memory::take_baseline(&servers.pids));
-        let abusive = AbusiveClients::connect(targets, size)
+        let abusive = AbusiveClients::connect(targets, counts)
             .map_err(|error| CommandError::system("connect the abusive clients", error))?;
         let with = load::run(&plan, &servers, None, &mut |_, _| {});
         observed.push(abusive.disconnect());
@@ -142,7 +142,7 @@ fn on_cluster(
         turns.push((without, with?));
     }
     let growth = baseline.map(|baseline| baseline.growth()).unwrap_or_default();
-    let report = AbuseReport { size, turns, observed, growth, at_most: bench.at_most };
+    let report = AbuseReport { counts, turns, observed, growth, at_most: bench.at_most };
     report.print(&global)?;
     match report.violations() {
         violations if violations.is_empty() => Ok(Exit::Ok),
@@ -152,7 +152,7 @@ fn on_cluster(
 
 /// Waits for a leader and writes the large value that `deaf` connections request.
 fn write_large(global: &Global) -> Result<(), CommandError> {
-    let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE])]).expect("it is within the limits");
+    let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE_VALUE_SIZE])]).expect("it is within the limits");
     let mut connection =
         Connection::open(&Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() })?;
     connection.ask(Access::Write, put)?;
@@ -190,10 +190,10 @@ fn plan(global: &Global, bench: &BenchAbuse) -> Plan {
 }
 
 struct AbuseReport {
-    size: ClientCounts,
+    counts: ClientCounts,
     /// The measurements without and with the abusive clients.
     turns: Vec<(Measurement, Measurement)>,
-    observed: Vec<Observed>,
+    observed: Vec<AbuseStats>,
     /// The memory growth of each member in bytes, in ascending order.
     growth: Vec<u64>,
     at_most: f64,
@@ -201,11 +201,11 @@ struct AbuseReport {
 
 impl AbuseReport {
     /// The ratio of the 99th percentiles with and without the abusive clients: the median of all turns.
-    fn times(&self) -> f64 {
+    fn p99_ratio(&self) -> f64 {
         let p99 = |measured: &Measurement| measured.puts.value_at_quantile(0.99).max(1) as f64;
-        let mut times: Vec<f64> = self.turns.iter().map(|(without, with)| p99(with) / p99(without)).collect();
-        times.sort_by(f64::total_cmp);
-        times[times.len() / 2]
+        let mut ratios: Vec<f64> = self.turns.iter().map(|(without, with)| p99(with) / p99(without)).collect();
+        ratios.sort_by(f64::total_cmp);
+        ratios[ratios.len() / 2]
     }
 
     /// The memory growth in bytes that the abusive clients caused, if known. The other load makes all members grow
@@ -214,18 +214,18 @@ impl AbuseReport {
         match &self.growth[..] {
             [] => None,
             [only] => Some(*only),
-            [least, .., most] => Some(most - least),
+            [lowest, .., highest] => Some(highest - lowest),
         }
     }
 
-    fn memory_at_most(&self) -> u64 {
-        let ClientCounts { idle, garbage, deaf, etcd } = self.size;
+    fn memory_limit(&self) -> u64 {
+        let ClientCounts { idle, garbage, deaf, etcd } = self.counts;
         let by_etcd = etcd * ETCD_BYTES + etcd.div_ceil(3) * UNREAD_BYTES;
         (ClientLimits::default().cost(idle, garbage, deaf) + by_etcd) as u64
     }
 
-    fn observed(&self) -> Observed {
-        Observed {
+    fn observed(&self) -> AbuseStats {
+        AbuseStats {
             idle_held: self.observed.iter().map(|observed| observed.idle_held).min().unwrap_or(0),
             garbage_closed: self.observed.iter().map(|observed| observed.garbage_closed).sum(),
             etcd_garbage_closed: self.observed.iter().map(|observed| observed.etcd_garbage_closed).sum(),
@@ -235,17 +235,17 @@ impl AbuseReport {
 
     /// A sentence for each exceeded limit.
     fn violations(&self) -> Vec<String> {
-        let (size, observed) = (self.size, self.observed());
+        let (counts, observed) = (self.counts, self.observed());
         let failed: u64 = self.turns.iter().map(|(_, with)| with.not_done.count + with.unknown.count).sum();
         let rules = [
-            (self.times() <= self.at_most, "abusive clients slow down other clients too much"),
+            (self.p99_ratio() <= self.at_most, "abusive clients slow down other clients too much"),
             (failed == 0, "requests of other clients failed"),
-            (observed.idle_held == size.idle, "idle connections were closed"),
-            (size.garbage == 0 || observed.garbage_closed > 0, "no connection was closed for sending garbage"),
-            (size.etcd == 0 || observed.etcd_garbage_closed > 0, "no client of etcd was closed for sending garbage"),
-            (self.memory().is_none_or(|bytes| bytes <= self.memory_at_most()), "a member used too much memory"),
+            (observed.idle_held == counts.idle, "idle connections were closed"),
+            (counts.garbage == 0 || observed.garbage_closed > 0, "no connection was closed for sending garbage"),
+            (counts.etcd == 0 || observed.etcd_garbage_closed > 0, "no client of etcd was closed for sending garbage"),
+            (self.memory().is_none_or(|bytes| bytes <= self.memory_limit()), "a member used too much memory"),
         ];
-        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, what)| what.to_owned()).collect()
+        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, violation)| violation.to_owned()).collect()
     }
 
     fn print(&self, global: &Global) -> Result<(), CommandError> {
@@ -257,7 +257,7 @@ impl AbuseReport {
             .iter()
             .flat_map(|(without, with)| [("without", &without.puts), ("with abusive clients", &with.puts)]);
         let mut text = times_table(&rows.collect::<Vec<_>>());
-        let Observed { idle_held, garbage_closed, etcd_garbage_closed, handshakes_closed } = self.observed();
+        let AbuseStats { idle_held, garbage_closed, etcd_garbage_closed, handshakes_closed } = self.observed();
         let mib = |bytes: u64| bytes >> 20;
         let memory = self.memory().map_or("not known".to_owned(), |bytes| format!("{} MiB", mib(bytes)));
         text.push_str(&format!(
@@ -266,10 +266,10 @@ impl AbuseReport {
              connections closed for sending garbage: {garbage_closed}, and {etcd_garbage_closed} of clients of etcd\n\
              connections closed because their handshake did not end: {handshakes_closed}\n\
              memory used by abusive clients: {memory} (limit: {} MiB)\n",
-            self.times(),
+            self.p99_ratio(),
             self.at_most,
-            self.size.idle,
-            mib(self.memory_at_most()),
+            self.counts.idle,
+            mib(self.memory_limit()),
         ));
         data(text.as_bytes())
     }
@@ -282,14 +282,14 @@ impl AbuseReport {
         let observed = self.observed();
         json!({
             "turns": self.turns.iter().map(turn).collect::<Vec<_>>(),
-            "p99_times": self.times(),
+            "p99_times": self.p99_ratio(),
             "p99_times_at_most": self.at_most,
             "idle_held": observed.idle_held,
             "garbage_closed": observed.garbage_closed,
             "etcd_garbage_closed": observed.etcd_garbage_closed,
             "handshakes_closed": observed.handshakes_closed,
             "memory_bytes": self.memory(),
-            "memory_bytes_at_most": self.memory_at_most(),
+            "memory_bytes_at_most": self.memory_limit(),
             "violations": self.violations(),
         })
     }

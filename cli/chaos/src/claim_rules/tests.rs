@@ -18,17 +18,17 @@ fn delete(revision: u64, key: &str) -> Change {
     Change { revision: Revision(revision), key: key.into(), value: None }
 }
 
-fn seen(changes: Vec<Change>) -> Seen {
+fn seen(changes: Vec<Change>) -> WatchedChanges {
     let arrived = changes.iter().map(|change| at(change.revision.0 * 100)).collect();
-    Seen { changes, arrived }
+    WatchedChanges { changes, arrived }
 }
 
-fn clock_fault(from: u64, until: u64) -> Disturbance {
-    Disturbance { from: at(from), until: at(until), of_clocks: true }
+fn clock_fault(from: u64, until: u64) -> FaultWindow {
+    FaultWindow { from: at(from), until: at(until), is_clock_fault: true }
 }
 
 #[test]
-fn a_write_with_the_token_of_an_earlier_holder_is_found() {
+fn write_with_stale_fencing_token_is_detected() {
     let mut changes = vec![
         put(2, 2, "lock/a", ""),
         put(3, 3, "lock/b", ""),
@@ -46,10 +46,11 @@ fn a_write_with_the_token_of_an_earlier_holder_is_found() {
 }
 
 #[test]
-fn two_holders_at_a_time_are_found_unless_a_clock_has_jumped() {
-    let turn = |token, from, until| Turn { token: Revision(token), from: at(from), until: at(until) };
-    let check = |turns: &[Turn], faults: &[Disturbance]| {
-        Records { turns: turns.to_vec(), ..Records::default() }.check(&Seen::default(), faults)
+fn overlapping_holders_are_detected_unless_a_clock_jumped() {
+    let turn = |token, from, until| LockHold { token: Revision(token), from: at(from), until: at(until) };
+    let check = |lock_holds: &[LockHold], faults: &[FaultWindow]| {
+        ClaimRecords { lock_holds: lock_holds.to_vec(), ..ClaimRecords::default() }
+            .check(&WatchedChanges::default(), faults)
     };
     assert_eq!(check(&[turn(7, 30, 40), turn(5, 10, 30)], &[]), Ok(()));
     let overlapping = [turn(5, 10, 31), turn(7, 30, 40)];
@@ -61,30 +62,30 @@ fn two_holders_at_a_time_are_found_unless_a_clock_has_jumped() {
 }
 
 #[test]
-fn a_lease_that_ends_early_late_in_parts_or_never_is_found() {
+fn early_late_partial_or_missing_lease_expiry_is_detected() {
     let lease = |sent, last, revoked: Option<u64>| LeaseUse {
         keys: vec![b"lease/a".to_vec(), b"lease/b".to_vec()],
         ttl: Span::millis(1000),
         sent: at(sent),
         last: Some(at(last)),
         revoked: revoked.map(at),
-        gone: None,
+        found_expired: None,
     };
-    let check = |lease: LeaseUse, ends: [u64; 2], faults: &[Disturbance]| {
+    let check = |lease: LeaseUse, ends: [u64; 2], faults: &[FaultWindow]| {
         let seen = seen(vec![delete(ends[0], "lease/a"), delete(ends[1], "lease/b")]);
-        Records { leases: vec![lease], ..Records::default() }.check(&seen, faults)
+        ClaimRecords { leases: vec![lease], ..ClaimRecords::default() }.check(&seen, faults)
     };
     // Revision 50 arrives after 5 seconds.
     assert_eq!(check(lease(4000, 4010, None), [50, 50], &[]), Ok(()));
     assert!(check(lease(4020, 4030, None), [50, 50], &[]).unwrap_err().contains("10ms too early"));
-    assert!(check(LeaseUse { gone: Some(at(4500)), ..lease(4000, 4010, None) }, [50, 50], &[]).is_err());
+    assert!(check(LeaseUse { found_expired: Some(at(4500)), ..lease(4000, 4010, None) }, [50, 50], &[]).is_err());
     assert_eq!(check(lease(4020, 4030, Some(4500)), [50, 50], &[]), Ok(()));
     assert_eq!(check(lease(4020, 4030, None), [50, 50], &[clock_fault(4500, 4600)]), Ok(()));
     assert!(check(lease(4000, 4010, None), [50, 51], &[]).unwrap_err().contains("different revisions"));
     assert!(check(lease(4000, 4010, None), [200, 200], &[]).unwrap_err().contains("4990ms too late"));
-    let outage = Disturbance { from: at(4100), until: at(9100), of_clocks: false };
+    let outage = FaultWindow { from: at(4100), until: at(9100), is_clock_fault: false };
     assert_eq!(check(lease(4000, 4010, None), [200, 200], &[outage]), Ok(()));
     assert_eq!(check(LeaseUse { last: None, ..lease(4000, 4010, None) }, [200, 200], &[]), Ok(()));
-    let never = Records { leases: vec![lease(4000, 4010, None)], ..Records::default() };
-    assert!(never.check(&Seen::default(), &[]).unwrap_err().contains("never ended"));
+    let never = ClaimRecords { leases: vec![lease(4000, 4010, None)], ..ClaimRecords::default() };
+    assert!(never.check(&WatchedChanges::default(), &[]).unwrap_err().contains("never ended"));
 }

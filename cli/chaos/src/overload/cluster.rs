@@ -6,19 +6,19 @@ use iosdb::exit::{CommandError, Exit};
 use iosdb_harness::LocalCluster;
 use std::path::Path;
 
-/// No snapshots. One would take half of a slow disk for several steps, whatever their load, and then steps could not be
-/// compared.
+/// Disables snapshots. A snapshot would use half of a slow disk for several steps, which would make the steps
+/// incomparable.
 const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members are killed when this value is dropped.
-pub struct NarrowCluster {
+pub struct ThrottledCluster {
     members: LocalCluster,
     relay: Relay,
     /// `None` if the links are the bottleneck.
     disks: Option<SlowDisks>,
 }
 
-impl NarrowCluster {
+impl ThrottledCluster {
     /// Starts the members in `root`, without a limit.
     pub fn start(bottleneck: Bottleneck, root: &Path) -> Result<Self, CommandError> {
         let (mut members, relay) = members::prepare(root, 3, SETTINGS, 0)?;

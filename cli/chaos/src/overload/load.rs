@@ -7,7 +7,7 @@ use iosdb::{
 use iosdb_client::driver::{Completion, Driver, DriverOptions};
 use iosdb_core::{
     Span, Time,
-    client::{Ask, ClientOptions, OperationId, Outcome, WhyUnknown},
+    client::{ClientOptions, ExecutionMode, OperationId, Outcome, WhyUnknown},
 };
 use iosdb_store::{Operation, encode};
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,7 @@ impl Writers {
             while let Some(due) = next_due(&schedule).filter(|due| *due <= now) {
                 schedule.begin();
                 let put = encode(&[Operation::put(&key(self.next), &self.value)]).expect("it is within the limits");
-                pending.insert(self.driver.submit(Ask::Write, put, due + timeout), (self.next, due));
+                pending.insert(self.driver.submit(ExecutionMode::Write, put, due + timeout), (self.next, due));
                 self.next += 1;
             }
             self.driver.turn(next_due(&schedule)).map_err(|error| CommandError::system("wait for answers", error))?;

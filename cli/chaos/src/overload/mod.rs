@@ -11,7 +11,7 @@ mod report;
 mod plot;
 
 use clap::{Args, ValueEnum};
-use cluster::NarrowCluster;
+use cluster::ThrottledCluster;
 use iosdb::{
     bench::local::TempDir,
     connection::client_options,
@@ -76,8 +76,8 @@ pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, CommandE
         return Err(CommandError::new(Exit::Usage, message));
     }
     let directory = TempDir::create(&bench.data)?;
-    let mut cluster = NarrowCluster::start(bench.bottleneck, directory.path())?;
-    let report = measure(global, bench, &mut cluster).or_else(|failure| cluster.check().and(Err(failure)))?;
+    let mut cluster = ThrottledCluster::start(bench.bottleneck, directory.path())?;
+    let report = measure(global, bench, &mut cluster).or_else(|error| cluster.check().and(Err(error)))?;
     report.print(global)?;
     if let Some(path) = &bench.plot {
         let svg = plot::draw(&report).map_err(|error| CommandError::system("draw the plot", error))?;
@@ -89,7 +89,7 @@ pub fn overload(global: &Global, bench: &BenchOverload) -> Result<Exit, CommandE
     }
 }
 
-fn measure(global: &Global, bench: &BenchOverload, cluster: &mut NarrowCluster) -> Result<Report, CommandError> {
+fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluster) -> Result<Report, CommandError> {
     let endpoints = cluster.endpoints();
     let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| CommandError::system("make a client", error));
     let (reader, refresher) = (store(ANSWER_TIMEOUT)?, store(LEASE_TTL)?);

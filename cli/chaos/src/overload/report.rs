@@ -103,7 +103,7 @@ impl Report {
             (self.audit.not_done_but_written == 0, "a write that was reported as not done took effect"),
             (self.audit.done_but_missing == 0, "a write that was reported as done is missing"),
         ];
-        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, what)| what).collect()
+        rules.into_iter().filter(|(holds, _)| !holds).map(|(_, message)| message).collect()
     }
 
     pub fn print(&self, global: &Global) -> Result<(), CommandError> {
@@ -144,20 +144,20 @@ impl Report {
 mod tests {
     use super::*;
 
-    /// The violations to a good run after `spoil`.
-    fn violations(spoil: fn(&mut Step, &mut Audit)) -> String {
+    /// The violations of a good run after `corrupt` has changed it.
+    fn violations(corrupt: fn(&mut Step, &mut Audit)) -> String {
         let step = |load, done_in_window| {
             let writes = Measurement { done_in_window, ..Measurement::new(0) };
             Step { load, offered: 1, writes, refreshes: Refreshes::default(), elections: 0 }
         };
         let (mut last, mut audit) = (step(10.0, 80), Audit::default());
-        spoil(&mut last, &mut audit);
+        corrupt(&mut last, &mut audit);
         let report = Report { setup: String::new(), capacity: 1.0, steps: vec![step(1.0, 100), last], audit };
         report.violations().join("; ")
     }
 
     #[test]
-    fn each_rule_objects_when_it_is_broken() {
+    fn each_broken_rule_is_reported() {
         assert_eq!(violations(|_, _| {}), "");
         assert!(violations(|step, _| step.writes.done_in_window = 79).starts_with("goodput fell"));
         assert!(violations(|step, _| step.refreshes.slowest = Span::secs(1)).ends_with("a second or more"));

@@ -6,14 +6,14 @@ use super::*;
 use std::time::Instant;
 
 /// Both ends of a connection through the relay: n1 dials n0.
-struct Pairing {
+struct RelayedPair {
     relay: Relay,
     /// The ends of n1 and of n0.
     ends: [TcpStream; 2],
     listener: TcpListener,
 }
 
-impl Pairing {
+impl RelayedPair {
     fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let nobody = "127.0.0.1:1".parse().unwrap();
@@ -53,7 +53,7 @@ impl Pairing {
 
 #[test]
 fn bytes_and_closes_pass_both_ways() {
-    let pairing = Pairing::new();
+    let pairing = RelayedPair::new();
     pairing.carry(1, b"up");
     pairing.carry(0, &vec![7; 3 * CHUNK + 5]);
     pairing.ends[0].shutdown(Shutdown::Both).unwrap();
@@ -63,7 +63,7 @@ fn bytes_and_closes_pass_both_ways() {
 
 #[test]
 fn a_delay_affects_one_direction_and_keeps_order() {
-    let pairing = Pairing::new();
+    let pairing = RelayedPair::new();
     let slow = LinkConditions { delay: Span::millis(80), jitter: Span::millis(40), ..LinkConditions::default() };
     pairing.relay.set(1, 0, slow);
     assert!(pairing.carry(1, b"first") >= Duration::from_millis(80));
@@ -82,15 +82,15 @@ fn a_delay_affects_one_direction_and_keeps_order() {
 
 #[test]
 fn a_bandwidth_limit_slows_a_link() {
-    let pairing = Pairing::new();
+    let pairing = RelayedPair::new();
     pairing.relay.set(0, 1, LinkConditions { bytes_per_second: Some(100_000), ..LinkConditions::default() });
     let took = pairing.carry(0, &[3; 30_000]);
     assert!(took >= Duration::from_millis(250), "{took:?}");
 }
 
 #[test]
-fn a_narrow_link_pushes_back_on_the_sender() {
-    let pairing = Pairing::new();
+fn throttled_link_applies_backpressure() {
+    let pairing = RelayedPair::new();
     pairing.relay.limit(Some(100_000));
     let mut sender = &pairing.ends[0];
     rustix::net::sockopt::set_socket_send_buffer_size(sender, CHUNK).unwrap();
@@ -102,7 +102,7 @@ fn a_narrow_link_pushes_back_on_the_sender() {
 
 #[test]
 fn held_bytes_arrive_after_healing() {
-    let pairing = Pairing::new();
+    let pairing = RelayedPair::new();
     pairing.relay.set(1, 0, LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
     (&pairing.ends[0]).write_all(b"later").unwrap();
     assert!(pairing.is_silent(0));
@@ -116,7 +116,7 @@ fn held_bytes_arrive_after_healing() {
 
 #[test]
 fn a_connection_closes_after_losing_bytes() {
-    let pairing = Pairing::new();
+    let pairing = RelayedPair::new();
     pairing.relay.set(1, 0, LinkConditions { delivery: Delivery::Drop, ..LinkConditions::default() });
     (&pairing.ends[0]).write_all(b"gone").unwrap();
     assert!(pairing.is_silent(0));
@@ -129,7 +129,7 @@ fn a_connection_closes_after_losing_bytes() {
 
 #[test]
 fn a_reset_closes_held_connections_but_not_later_ones() {
-    let pairing = Pairing::new();
+    let pairing = RelayedPair::new();
     pairing.relay.set(1, 0, LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
     (&pairing.ends[0]).write_all(b"stuck").unwrap();
     assert!(pairing.is_silent(0));
@@ -137,8 +137,8 @@ fn a_reset_closes_held_connections_but_not_later_ones() {
     assert!(pairing.ends.iter().all(|mut end| matches!(end.read(&mut [0; 16]), Ok(0) | Err(_))));
     assert_eq!(pairing.relay.resets(), 1);
     pairing.relay.heal();
-    let Pairing { relay, listener, .. } = pairing;
-    let ends = Pairing::connect(&relay, &listener);
-    let again = Pairing { relay, listener, ends };
+    let RelayedPair { relay, listener, .. } = pairing;
+    let ends = RelayedPair::connect(&relay, &listener);
+    let again = RelayedPair { relay, listener, ends };
     again.carry(1, b"anew");
 }

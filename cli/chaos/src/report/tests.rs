@@ -5,7 +5,7 @@ use expect_test::expect;
 use iosdb_checker::history::{Answer, Outcome, Verb};
 
 fn report() -> Report {
-    let round = |fault, began, outcome| Round { fault, began: Time(began), over: Time(began + 5), outcome };
+    let round = |fault, began, outcome| FaultRecord { fault, began: Time(began), recovered: Time(began + 5), outcome };
     Report {
         seed: 7,
         nodes: 3,
@@ -21,10 +21,10 @@ fn report() -> Report {
         longest_recovery: Span::millis(456),
         kept: 45,
         watched: 900,
-        claimed: ClaimCounts { turns: 80, refused_writes: 70, leases: 60 },
-        judged: "905 operations are linearizable, by revision".to_owned(),
-        end: End::Ok,
-        kept_in: None,
+        claimed: ClaimCounts { lock_holds: 80, refused_writes: 70, leases: 60 },
+        linearizability: "905 operations are linearizable, by revision".to_owned(),
+        end: RunVerdict::Ok,
+        saved_in: None,
     }
 }
 

@@ -25,12 +25,12 @@ fn measure(bottleneck: &str) {
 }
 
 #[test]
-fn writes_go_on_at_ten_times_the_capacity_of_a_link() {
+fn writes_succeed_at_ten_times_link_capacity() {
     measure("link");
 }
 
 #[test]
-fn writes_go_on_at_ten_times_the_capacity_of_a_disk() {
+fn writes_succeed_at_ten_times_disk_capacity() {
     measure("disk");
 }
 

@@ -21,21 +21,21 @@ use std::{
     task::Poll,
 };
 
-/// The first possible key. As the end of a range it means that there is none.
+/// The first possible key. As a range end, it means unbounded.
 pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 /// Maximum number of keys in one reply.
 const PAGE_MAX: i64 = 1000;
-/// Maximum number of calls at the same time.
+/// Maximum number of concurrent calls.
 const CALLS_MAX: usize = 64;
 
 pub struct EtcdClient {
     stream: Stream,
     client: Client,
     clock: Clock,
-    /// How long the server may send nothing while a call waits.
+    /// The read timeout while a call is pending.
     timeout: Span,
     watch: Option<ClientCall>,
-    /// Keys in the next page. It becomes shorter when a page is too long for a reply, and then grows again.
+    /// The size of the next page, in keys. It halves when a reply is too large, and then grows again.
     page: i64,
     received: Vec<u8>,
 }
@@ -85,16 +85,16 @@ impl EtcdClient {
         Ok(response.leases.iter().map(|lease| LeaseId(lease.id as u64)).collect())
     }
 
-    /// The times to live of those of these leases that have not ended.
+    /// The TTLs of the given leases, without the expired ones.
     pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Span)>, CallError> {
         let mut ttls = Vec::new();
-        for some in leases.chunks(CALLS_MAX) {
+        for chunk in leases.chunks(CALLS_MAX) {
             let mut calls = Vec::new();
-            for lease in some {
+            for lease in chunk {
                 let request = LeaseTimeToLiveRequest { id: lease.0 as i64, keys: false };
                 calls.push(self.open("/etcdserverpb.Lease/LeaseTimeToLive", &request)?);
             }
-            for (lease, call) in some.iter().zip(calls) {
+            for (lease, call) in chunk.iter().zip(calls) {
                 let response: LeaseTimeToLiveResponse = self.reply(call)?;
                 if response.ttl >= 0 {
                     ttls.push((*lease, Span::secs(response.granted_ttl.max(1) as u64)));
@@ -107,9 +107,9 @@ impl EtcdClient {
     /// Calls a method with each request, several at a time. Returns whether each has succeeded.
     pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
         let mut results = Vec::new();
-        for some in requests.chunks(CALLS_MAX) {
+        for chunk in requests.chunks(CALLS_MAX) {
             let calls: Vec<ClientCall> =
-                some.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
+                chunk.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
                 match self.reply(call) {
                     // Each further call would wait for the timeout too.
@@ -190,7 +190,7 @@ impl EtcdClient {
         }
     }
 
-    /// Sends everything that waits, and receives what arrives before `deadline`. Returns whether anything did.
+    /// Flushes pending output, and waits for input until `deadline`. Returns whether any input arrived.
     fn turn(&mut self, deadline: Time) -> Result<bool, CallError> {
         self.client.advance().map_err(CallError::lost)?;
         let output = self.client.take_output();

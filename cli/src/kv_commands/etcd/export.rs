@@ -1,4 +1,4 @@
-//! `ios export --etcd`: copies the store to an etcd, with its leases, for the way back.
+//! `ios export --etcd`: copies the store to an etcd, with its leases, to roll back a migration.
 //!
 //! Both stores are compared key by key, and the differences are written, until a comparison finds none. The protocol of
 //! etcd cannot raise its revision, so the command ends with the option of `etcdutl` that does.
@@ -30,7 +30,8 @@ use iosdb_store::Part;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The gap between the last copied revision and the first one of etcd. Ios still counts while its leases expire.
+/// The gap between the last copied revision and the first one of etcd. The revision of Ios keeps growing while its
+/// leases expire.
 const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// Makes the etcd at `url` equal to Ios.
@@ -41,20 +42,20 @@ pub fn export(
     etcd: &Etcd,
     replace: bool,
 ) -> Result<Exit, CommandError> {
-    let failure = |error| CopyError::from(error).failure();
-    let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(failure)?;
-    if !replace && !etcd.page(&FIRST_KEY, 0).map_err(failure)?.0.is_empty() {
+    let to_error = |error| CopyError::from(error).into_command_error();
+    let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd)?, global.timeout).map_err(to_error)?;
+    if !replace && !etcd.page(&FIRST_KEY, 0).map_err(to_error)?.0.is_empty() {
         let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
                    --replace";
         return Err(CommandError::new(Exit::NotDone, why));
     }
     let mut export = Export { connection, etcd };
     let Compared { revision, keys, .. } = export.copy().map_err(|error| {
-        let CommandError { exit, message, .. } = error.failure();
+        let CommandError { exit, message, .. } = error.into_command_error();
         CommandError::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
     })?;
-    // etcdutl adds the number to the revision of etcd, which is high already after an earlier way back.
-    let bump = revision.0.saturating_sub(export.etcd.revision().map_err(failure)?.cast_unsigned()) + REVISION_MARGIN;
+    // etcdutl adds the number to the revision of etcd, which is high already after an earlier rollback.
+    let bump = revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
             line(json!({"operation": "export", "keys": keys, "revision": revision.0, "bump_revision": bump}))?;
@@ -76,7 +77,7 @@ struct Compared {
     /// The revision of Ios.
     revision: Revision,
     keys: u64,
-    /// Whether a difference shows that somebody writes. The end of a lease does not.
+    /// Whether a difference indicates a client write. Lease expiry does not count.
     has_changed: bool,
 }
 
@@ -96,7 +97,7 @@ impl Export<'_> {
             self.etcd.wait(end)?;
             let compared = self.compare()?;
             if !compared.has_changed {
-                // Leases without keys have owners too.
+                // Clients may also hold leases without keys.
                 let leases = leases::all(self.connection).map_err(CopyError::Fatal)?;
                 self.grant(leases.into_iter().collect())?;
                 return Ok(compared);

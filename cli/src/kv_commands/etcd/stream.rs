@@ -34,7 +34,8 @@ pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
         }
     };
     let own = etcd.cert.as_deref().zip(etcd.key.as_deref());
-    let config = client_config(authority, own, b"h2").map_err(|bad| CommandError::new(Exit::Usage, bad.to_string()))?;
+    let config =
+        client_config(authority, own, b"h2").map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(Some(Arc::new(config)))
 }
 

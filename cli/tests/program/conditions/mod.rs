@@ -1,4 +1,4 @@
-//! Provokes each state of the table in `docs/runbook.md`, and sees its metric, log line and finding.
+//! Provokes each state of the table in `docs/runbook.md`, and checks its metric, log line and finding.
 
 mod alerts;
 
@@ -119,7 +119,7 @@ fn etcd(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
 }
 
 #[test]
-fn a_disk_that_refuses_writes() {
+fn unwritable_disk_is_reported() {
     let cluster = on_faulty_disks(1, "");
     for (name, error) in [
         ("disk-full", Errno::NOSPC),
@@ -141,7 +141,7 @@ fn a_disk_that_refuses_writes() {
 fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
     let cluster = on_faulty_disks(3, "");
     let id = cluster.leader();
-    // Only writes of the log hang, so the probe of the directory cannot tell.
+    // Only writes of the log hang, so the probe of the directory does not detect it.
     set_fault(&cluster, &format!("/n{id}/log 0 -1"));
     let put = json!({"key": "YQ=="});
     eventually("a write succeeds there", || etcd(&cluster, id, "kv/put", &put)["header"].is_object());
@@ -165,7 +165,7 @@ fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
 }
 
 #[test]
-fn a_leader_whose_follower_stores_nothing() {
+fn stalled_commits_are_reported() {
     let cluster = on_faulty_disks(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
@@ -175,7 +175,7 @@ fn a_leader_whose_follower_stores_nothing() {
 }
 
 #[test]
-fn a_cluster_that_lacks_members() {
+fn missing_members_are_reported() {
     let mut cluster = Cluster::prepare(2, "");
     cluster.start_member(0);
     assert_not_ready(&cluster, 0, "bootstrapping");
@@ -201,7 +201,7 @@ fn a_cluster_that_lacks_members() {
 }
 
 #[test]
-fn two_members_that_run_and_cannot_reach_each_other() {
+fn partition_between_two_members_is_reported() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["health", "--wait"]);
     for id in [1, 2] {
@@ -220,7 +220,7 @@ fn two_members_that_run_and_cannot_reach_each_other() {
 }
 
 #[test]
-fn a_new_disk_without_a_vote() {
+fn learner_is_reported() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(2);
@@ -231,7 +231,7 @@ fn a_new_disk_without_a_vote() {
 }
 
 #[test]
-fn a_member_that_waits_for_a_snapshot() {
+fn member_waiting_for_a_snapshot_is_reported() {
     let mut cluster = on_faulty_disks(3, "[node]\nsnapshot_interval = 4\nlength = 40\n");
     let id = (cluster.leader() + 1) % 3;
     cluster.kill(id);
@@ -245,7 +245,7 @@ fn a_member_that_waits_for_a_snapshot() {
 }
 
 #[test]
-fn a_log_that_fills_up_because_its_snapshot_does_not_end() {
+fn full_log_is_reported_while_a_snapshot_stalls() {
     let cluster = on_faulty_disks(1, "[node]\nlength = 20\n");
     set_fault(&cluster, "/n0/snap 0 -1");
     eventually("a write is refused", || !try_put(&cluster, "a", "1"));
@@ -307,7 +307,7 @@ fn manual_alarm_is_replicated_and_durable() {
 }
 
 #[test]
-fn clients_beyond_the_limits() {
+fn exceeded_client_limits_are_reported() {
     let cluster = Cluster::start(1, "[node]\nclients_max = 10\nclients_memory = 4194304\n");
     cluster.ios(&["put", "a", &"v".repeat(100_000)]);
     let mut encoder = iosdb_core::wire::Encoder::default();
@@ -336,7 +336,7 @@ fn clients_beyond_the_limits() {
 }
 
 #[test]
-fn a_member_at_another_address_than_the_cluster_knows() {
+fn changed_address_is_reported() {
     let mut cluster = Cluster::start(1, "");
     cluster.leader();
     cluster.ios(&["member", "move", "0", "--client", &format!("{}:7201", cluster.addresses[0])]);
@@ -360,7 +360,7 @@ fn with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
 }
 
 #[test]
-fn a_member_that_starts_with_the_wrong_certificate() {
+fn unsuitable_certificate_is_reported() {
     let cluster = with_certificate(|it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]);
     assert_visible(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));
@@ -369,7 +369,7 @@ fn a_member_that_starts_with_the_wrong_certificate() {
 }
 
 #[test]
-fn a_certificate_that_expires() {
+fn certificate_expiry_is_reported() {
     let cluster = with_certificate(|it| it.not_after = (SystemTime::now() + Duration::from_secs(15)).into());
     assert_visible(&cluster, 0, "certificate-expiring");
     fs::write(cluster.root.path().join("own.key"), "garbage").unwrap();

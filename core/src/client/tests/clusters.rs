@@ -9,7 +9,7 @@ const FOREIGN: ClusterFacts = ClusterFacts { id: ClusterId(9), members: 1, quoru
 
 /// The behaviour of an endpoint.
 #[derive(Clone, Copy, Debug)]
-enum At {
+enum Endpoint {
     /// A member of this cluster, whose members are listed with the addresses `PREFIX0`, `PREFIX1` and so on.
     Member(u8, ClusterFacts, &'static str),
     /// A member whose cluster is not bootstrapped yet.
@@ -20,13 +20,13 @@ enum At {
     Silent,
 }
 
-use At::{Down, Member, NotBootstrapped, Silent};
+use Endpoint::{Down, Member, NotBootstrapped, Silent};
 
 /// Runs a client for up to half a minute. Returns the cluster to which its read is sent, or the reason why it was not
 /// sent.
-fn ends_at(given: &[(&str, At)]) -> Result<u128, String> {
+fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
     let addresses: Vec<String> = given.iter().map(|(address, _)| address.to_string()).collect();
-    let mut rig = Rig::undecided(addresses, options());
+    let mut rig = Harness::undecided(addresses, options());
     rig.submit(1, Access::Read, Span::secs(30));
     let mut seen = 0;
     loop {
@@ -49,7 +49,7 @@ fn ends_at(given: &[(&str, At)]) -> Result<u128, String> {
                 return Err(why.to_string());
             }
         }
-        if let Some((endpoint, request)) = rig.sent.iter().find(|(_, request)| !is_question(request)) {
+        if let Some((endpoint, request)) = rig.sent.iter().find(|(_, request)| !is_members_request(request)) {
             let Member(_, cluster, _) = given[endpoint.0].1 else { panic!("{request:?} is sent to nobody") };
             return Ok(cluster.id.0);
         }
@@ -60,17 +60,17 @@ fn ends_at(given: &[(&str, At)]) -> Result<u128, String> {
 }
 
 /// Whichever endpoint is asked first, the client must choose this cluster, or none.
-fn check(given: &[(&str, At)], cluster: Option<ClusterFacts>) {
+fn check(given: &[(&str, Endpoint)], cluster: Option<ClusterFacts>) {
     let mut given = given.to_vec();
     for _ in 0..given.len() {
         given.rotate_left(1);
-        let end = ends_at(&given);
+        let end = chosen_cluster(&given);
         assert_eq!(end.as_ref().ok(), cluster.map(|cluster| cluster.id.0).as_ref(), "{given:?}: {end:?}");
     }
 }
 
 #[test]
-fn a_foreign_cluster_of_one_is_never_taken_for_that_of_three_endpoints() {
+fn foreign_single_member_cluster_is_not_chosen() {
     let ours = |node| Member(node, OURS, "a");
     let foreign = Member(0, FOREIGN, "a");
     check(&[("a0", foreign), ("a1", ours(1)), ("a2", ours(2))], Some(OURS));
@@ -80,14 +80,14 @@ fn a_foreign_cluster_of_one_is_never_taken_for_that_of_three_endpoints() {
             check(&[("a0", foreign), ("a1", other), ("a2", third)], None);
         }
     }
-    // Nor are two of them.
+    // Two foreign clusters are not chosen either.
     let another = Member(0, ClusterFacts { id: ClusterId(8), ..FOREIGN }, "b");
     check(&[("a0", foreign), ("a1", another), ("a2", ours(2))], Some(OURS));
     check(&[("a0", foreign), ("a1", another), ("a2", Down)], None);
 }
 
 #[test]
-fn a_foreign_cluster_of_three_at_one_of_three_endpoints_is_not_taken_either() {
+fn foreign_cluster_at_one_of_three_endpoints_is_not_chosen() {
     let foreign = Member(0, ClusterFacts { id: ClusterId(9), ..OURS }, "b");
     check(&[("b0", foreign), ("a1", Member(1, OURS, "a")), ("a2", Silent)], Some(OURS));
     check(&[("a0", foreign), ("a1", Member(1, OURS, "a")), ("a2", Silent)], Some(OURS));
@@ -95,7 +95,7 @@ fn a_foreign_cluster_of_three_at_one_of_three_endpoints_is_not_taken_either() {
 }
 
 #[test]
-fn with_one_endpoint_any_cluster_is_right() {
+fn single_endpoint_accepts_any_cluster() {
     check(&[("a0", Member(0, FOREIGN, "a"))], Some(FOREIGN));
     check(&[("load-balancer", Member(2, OURS, "a"))], Some(OURS));
     check(&[("a0", Member(0, FOREIGN, "x")), ("a0", Member(0, FOREIGN, "x"))], Some(FOREIGN));
@@ -120,7 +120,7 @@ fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
 }
 
 #[test]
-fn a_small_phase2_quorum_makes_do_with_few_members() {
+fn small_phase2_quorum_needs_fewer_responses() {
     let five = ClusterFacts { members: 5, quorum: 2, ..OURS };
     let alias = |node| Member(node, five, "10.0.0.");
     let down = ["n2", "n3", "n4"].map(|name| (name, Down));
@@ -128,30 +128,30 @@ fn a_small_phase2_quorum_makes_do_with_few_members() {
 }
 
 #[test]
-fn the_error_says_which_endpoint_belongs_to_which_cluster_and_what_to_do() {
+fn error_names_the_cluster_of_each_endpoint() {
     let foreign = Member(0, FOREIGN, "a");
     assert_eq!(
-        ends_at(&[("a0", foreign), ("a1", Down), ("a2", Silent)]).unwrap_err(),
+        chosen_cluster(&[("a0", foreign), ("a1", Down), ("a2", Silent)]).unwrap_err(),
         "the endpoints are not known to be of one cluster: a0 belongs to cluster 00000000000000000000000000000009, \
          which has 1 member; a1 does not answer; a2 does not answer. Name endpoints of one cluster only, or start the \
          members that do not answer"
     );
     let (alias, other) = (Member(1, OURS, "x"), Member(0, ClusterFacts { id: ClusterId(2), ..OURS }, "y"));
-    let why = ends_at(&[("n0", alias), ("n1", other)]).unwrap_err();
+    let why = chosen_cluster(&[("n0", alias), ("n1", other)]).unwrap_err();
     let both = ["n0 belongs to cluster 00000000000000000000000000000001, which has 3 members; n1 belongs", "0002, "];
     assert!(both.iter().all(|part| why.contains(part)), "{why}");
     assert_eq!(
-        ends_at(&[("a0", NotBootstrapped), ("a1", Down)]).unwrap_err(),
-        "the cluster is not bootstrapped yet, which takes all of its members: a0 belongs to no cluster yet; a1 does not \
-         answer"
+        chosen_cluster(&[("a0", NotBootstrapped), ("a1", Down)]).unwrap_err(),
+        "the cluster is not bootstrapped yet, which takes all of its members: a0 belongs to no cluster yet; a1 does \
+         not answer"
     );
-    assert_eq!(ends_at(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member answered in time");
+    assert_eq!(chosen_cluster(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member answered in time");
 }
 
 /// The foreign member answers first, and even answers a request that it never received.
 #[test]
-fn a_member_of_an_unknown_cluster_is_asked_nothing_and_believed_nothing() {
-    let mut rig = Rig::undecided(addresses(2), options());
+fn unconfirmed_member_gets_no_requests_and_is_ignored() {
+    let mut rig = Harness::undecided(addresses(2), options());
     rig.read(1).connect(0);
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: Bytes::from_static(b"lie") };
     rig.receive(0, "o1 read", answer);
@@ -181,7 +181,7 @@ fn a_member_of_an_unknown_cluster_is_asked_nothing_and_believed_nothing() {
 
 #[test]
 fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.read(0).up(0).value(0, 0);
     // n0 dies, n1 is down, and a cluster with one member is bootstrapped at n0's address.
     rig.down(0);
@@ -210,11 +210,11 @@ fn a_client_stays_with_its_cluster_when_another_one_answers_at_a_members_address
 }
 
 #[test]
-fn a_client_that_joins_others_takes_their_cluster() {
-    let mut rig = Rig::undecided(addresses(1), options());
+fn joined_client_uses_the_given_cluster() {
+    let mut rig = Harness::undecided(addresses(1), options());
     rig.client.join(OURS.id);
     rig.client.join(FOREIGN.id);
     rig.read(1).connect(0).introduce(0, 0, Some(FOREIGN), vec![]);
     assert_eq!(rig.client.cluster(), Some(OURS.id));
-    assert!(rig.sent.iter().all(|(_, request)| is_question(request)), "{}", rig.script);
+    assert!(rig.sent.iter().all(|(_, request)| is_members_request(request)), "{}", rig.script);
 }

@@ -5,8 +5,8 @@ use crate::message::ANNOUNCEMENT;
 use expect_test::expect;
 
 #[test]
-fn a_redirect_to_a_named_leader_moves_everything_there_at_once() {
-    let mut rig = Rig::new(3);
+fn redirect_moves_all_operations_to_the_leader() {
+    let mut rig = Harness::new(3);
     // e1 turns out to be n2, which e2 names later.
     rig.read(1).up(0).down(0).wake().wake().up_as(1, 2).value(1, 1).down(1).read(2).read(3).wake().up(2);
     rig.script.clear();
@@ -29,7 +29,7 @@ fn a_redirect_to_a_named_leader_moves_everything_there_at_once() {
 
 /// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer.
 fn finds_the_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
-    let mut rig = Rig::with(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
+    let mut rig = Harness::with(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
     rig.submit(1, Access::Read, Span::secs(3600));
     let (mut calls, mut asked) = (1, 0);
     while rig.client.outstanding() > 0 && calls < 100 {
@@ -65,7 +65,7 @@ fn finds_the_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
 }
 
 #[test]
-fn the_leader_is_found_whatever_the_other_members_believe() {
+fn leader_is_found_despite_wrong_redirects() {
     let nobody = || Some(NOBODY_LEADS);
     let names = |node| Some(leader_is(node));
     assert_eq!(finds_the_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
@@ -81,7 +81,7 @@ fn the_leader_is_found_whatever_the_other_members_believe() {
 
 #[test]
 fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.in_session();
     rig.refuse_write(0, 1, leader_is(1)).up(1).refuse_write(1, 1, leader_is(0)).up(0);
     assert_eq!(rig.script.matches("<- write").count(), 1, "{}", rig.script);
@@ -89,12 +89,12 @@ fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
     assert_eq!(rig.script.matches("<- write").count(), 2, "{}", rig.script);
 }
 
-/// Most elections are over soon, and frequent attempts then succeed early. If one takes long, too many clients ask.
+/// Most elections are short, so frequent retries succeed early. In a long one they would overload the cluster.
 #[test]
 fn without_a_leader_attempts_back_off() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.submit(1, Access::Read, Span::secs(3600)).up(0);
-    let tries = |rig: &Rig| rig.script.matches("<- read").count();
+    let tries = |rig: &Harness| rig.script.matches("<- read").count();
     let mut wait = || {
         let (before, refused) = (tries(&rig), rig.now);
         rig.refuse_read(0, 1, NOBODY_LEADS);
@@ -120,9 +120,9 @@ fn without_a_leader_attempts_back_off() {
 
 #[test]
 fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     let all = [(0, "a0"), (1, "far1"), (2, "far2")];
-    rig.write(1).tell(&all).up(0);
+    rig.write(1).report_members(&all).up(0);
     let tag =
         rig.last(
             0,
@@ -159,14 +159,14 @@ fn one_endpoint_is_enough_to_find_the_leader_and_its_successor() {
 
 #[test]
 fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.read(1).connect(0);
     rig.script.clear();
     let long = "x".repeat(262);
     rig.members(0, &[(1, "far1"), (2, ""), (3, "with space"), (4, &long), (5, "\u{1b}[2J"), (6, "a0")]);
     rig.members(0, &[(1, "elsewhere")]);
     // The client moves to the reported address of n1, and back. By then n1 has moved.
-    rig.down(0).wake().down(1).tell(&[(1, "moved1")]).reach(0).down(0);
+    rig.down(0).wake().down(1).report_members(&[(1, "moved1")]).reach(0).down(0);
     rig.check(expect![[r#"
         > e0 says n0 of cluster 1 of 3
           (Identified { endpoint: EndpointId(0), node: n0 })
@@ -203,7 +203,7 @@ fn reported_members_are_bounded_and_accepted_once_for_each_connection() {
 
 #[test]
 fn an_announced_address_is_used_when_the_connection_breaks() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.read(1).up(0);
     rig.script.clear();
     let members = [(NodeId(0), "a0".into()), (NodeId(3), "new3".into())].into();
@@ -221,8 +221,8 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
 
 #[test]
 fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
-    let mut rig = Rig::new(2);
-    rig.submit(1, Access::Read, Span::secs(3600)).tell(&[(0, "x0"), (1, "x1")]).up(0);
+    let mut rig = Harness::new(2);
+    rig.submit(1, Access::Read, Span::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
     // n1 leads at e1, and not at the reported address.
     rig.refuse_read(0, 1, leader_is(1));
     assert_eq!(rig.client.links.current(), EndpointId(3));
@@ -253,50 +253,50 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
 /// A lost answer, or a new leader, must not tie a client for ever to the only member that it knows.
 #[test]
 fn an_unknown_address_of_the_leader_is_asked_for_again() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.submit(1, Access::Read, Span::secs(3600)).up(0);
-    assert_eq!(rig.questions(0), 1, "asked once the connection exists");
+    assert_eq!(rig.members_requests(0), 1, "asked once the connection exists");
     rig.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
-    assert_eq!(rig.questions(0), 2, "the answer may be under way");
+    assert_eq!(rig.members_requests(0), 2, "the answer may be under way");
     let mut refusals = 0;
-    while rig.questions(0) == 2 && refusals < 99 {
+    while rig.members_requests(0) == 2 && refusals < 99 {
         rig.wake().refuse_read(0, 1, leader_is(1));
         refusals += 1;
     }
-    assert_eq!(rig.questions(0), 3, "asked again, because no answer came");
+    assert_eq!(rig.members_requests(0), 3, "asked again, because no answer came");
     rig.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, leader_is(1));
     assert_eq!(rig.client.links.current(), EndpointId(2));
-    assert_eq!(rig.questions(0), 3, "the address is known now");
+    assert_eq!(rig.members_requests(0), 3, "the address is known now");
 }
 
-/// Nor must a lost answer while no leader is known, because another member may know one.
+/// A lost members response is requested again while no leader is known, because another member may know one.
 #[test]
-fn a_lost_answer_about_members_is_asked_for_again_even_if_no_leader_is_known() {
-    let mut rig = Rig::new(1);
+fn lost_members_response_is_retried_without_a_leader() {
+    let mut rig = Harness::new(1);
     rig.submit(1, Access::Read, Span::secs(3600)).up(0);
     let nobody_leads = Refusal::NotLeader { leader: None };
     rig.refuse_read(0, 1, leader_is(1));
     let mut refusals = 0;
-    while rig.questions(0) == 2 && refusals < 99 {
+    while rig.members_requests(0) == 2 && refusals < 99 {
         rig.wake().refuse_read(0, 1, nobody_leads.clone());
         refusals += 1;
     }
-    assert_eq!(rig.questions(0), 3, "asked again, because no answer came");
+    assert_eq!(rig.members_requests(0), 3, "asked again, because no answer came");
     rig.members(0, &[(0, "x0"), (1, "x1")]).wake().refuse_read(0, 1, nobody_leads);
     assert_ne!(rig.client.links.current(), EndpointId(0));
 }
 
 #[test]
-fn a_node_that_refuses_and_names_itself_as_leader_is_left() {
-    let mut rig = Rig::new(2);
+fn self_redirect_moves_to_next_endpoint() {
+    let mut rig = Harness::new(2);
     rig.in_session();
     rig.refuse_write(0, 1, leader_is(0));
     assert_eq!(rig.client.links.current(), EndpointId(1));
 }
 
 #[test]
-fn an_overloaded_leader_is_asked_again_before_anybody_else() {
-    let mut rig = Rig::new(2);
+fn overloaded_leader_is_retried_before_other_endpoints() {
+    let mut rig = Harness::new(2);
     rig.in_session();
     for _ in 0..3 {
         rig.refuse_write(0, 1, Refusal::OVERLOADED).wake();
@@ -307,8 +307,8 @@ fn an_overloaded_leader_is_asked_again_before_anybody_else() {
 }
 
 #[test]
-fn endpoints_that_are_all_dead_leave_everything_not_done_at_its_deadline() {
-    let mut rig = Rig::new(3);
+fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
+    let mut rig = Harness::new(3);
     rig.submit(1, Access::Write, Span::millis(20)).submit(2, Access::Read, Span::millis(20));
     rig.down(0).wake().down(1).pass(Span::millis(20));
     rig.check(expect![[r#"
@@ -330,7 +330,7 @@ fn endpoints_that_are_all_dead_leave_everything_not_done_at_its_deadline() {
 
 #[test]
 fn failing_connections_are_given_up_and_attempts_back_off() {
-    let mut rig = Rig::new(3);
+    let mut rig = Harness::new(3);
     rig.submit(1, Access::Read, Span::secs(3600));
     for _ in 0..200 {
         rig.wake();
@@ -341,13 +341,13 @@ fn failing_connections_are_given_up_and_attempts_back_off() {
 }
 
 #[test]
-fn a_node_with_a_round_trip_above_the_attempt_timeout_is_heard_in_the_end() {
-    let mut rig = Rig::with(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
+fn attempt_timeout_grows_for_a_slow_node() {
+    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
     rig.submit(1, Access::Read, Span::secs(10)).up(0);
     // Its answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut tries = Vec::new();
     // The next deadline is the inquiry, after half of the time.
-    let timeout = |rig: &Rig| rig.client.deadline().unwrap().since(rig.now).times(2);
+    let timeout = |rig: &Harness| rig.client.deadline().unwrap().since(rig.now).times(2);
     while rig.client.outstanding() > 0 {
         let sent = rig.now;
         let patience = timeout(&rig);
@@ -375,8 +375,8 @@ fn a_node_with_a_round_trip_above_the_attempt_timeout_is_heard_in_the_end() {
 }
 
 #[test]
-fn a_silent_node_is_left_even_if_every_operation_ends_before_the_attempt_timeout() {
-    let mut rig = Rig::with(2, ClientOptions { try_timeout: Span::millis(100), ..options() });
+fn silent_node_causes_failover_despite_short_deadlines() {
+    let mut rig = Harness::with(2, ClientOptions { try_timeout: Span::millis(100), ..options() });
     rig.read(0).up(0).value(0, 0);
     rig.script.clear();
     for operation in 1..=3 {
@@ -403,13 +403,13 @@ fn a_silent_node_is_left_even_if_every_operation_ends_before_the_attempt_timeout
 
 #[test]
 fn after_enough_failed_attempts_one_election_is_suggested() {
-    let mut rig = Rig::with(1, ClientOptions { suggest_election_after: 2, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { suggest_election_after: 2, ..options() });
     rig.in_session();
     rig.write(1);
     for _ in 0..2 {
         rig.refuse_write(0, 1, NOBODY_LEADS).wake();
     }
-    let suggestions = |rig: &Rig| rig.script.matches("<- suggest").count();
+    let suggestions = |rig: &Harness| rig.script.matches("<- suggest").count();
     assert_eq!(suggestions(&rig), 1, "{}", rig.script);
     let last = "(Retried { operation: OperationId(0), attempt: 3 })\n  e0 <- write 1/0 #1 acked 0: p0\n";
     assert!(rig.script.ends_with(last), "{}", rig.script);
@@ -432,7 +432,7 @@ fn after_enough_failed_attempts_one_election_is_suggested() {
     }
     assert_eq!(suggestions(&rig), 1, "{}", rig.script);
 
-    let mut rig = Rig::with(1, ClientOptions { suggest_election_after: 0, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { suggest_election_after: 0, ..options() });
     rig.in_session();
     for _ in 0..20 {
         rig.refuse_write(0, 1, NOBODY_LEADS).wake();
@@ -442,7 +442,7 @@ fn after_enough_failed_attempts_one_election_is_suggested() {
 
 #[test]
 fn an_election_is_suggested_also_if_no_session_can_be_opened() {
-    let mut rig = Rig::with(1, ClientOptions { suggest_election_after: 2, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { suggest_election_after: 2, ..options() });
     rig.submit(0, Access::Write, Span::secs(100)).up(0);
     for _ in 0..2 {
         rig.down(0).reach(0);

@@ -15,7 +15,7 @@ const END: Time = Time(Span::millis(2_000).0);
 /// Both directions of a connection.
 #[derive(Default)]
 struct Connection {
-    life: u64,
+    incarnation: u64,
     /// The connection leads to a member of another cluster.
     foreign: bool,
     requests: VecDeque<ClientRequest>,
@@ -26,7 +26,7 @@ struct Connection {
 struct Pending {
     at: Time,
     endpoint: usize,
-    life: u64,
+    incarnation: u64,
     request: ClientRequest,
 }
 
@@ -168,7 +168,7 @@ impl World {
         self.submitted.push((access, payload.clone(), deadline));
         self.step(ClientInput::Submit {
             operation: OperationId(number),
-            ask: access.into(),
+            execution_mode: access.into(),
             caller: Default::default(),
             payload,
             deadline,
@@ -187,7 +187,8 @@ impl World {
                 let may_be_foreign = endpoint == 0 && self.told > 1 || self.client.cluster().is_some();
                 let foreign = may_be_foreign && self.chance(6);
                 self.foreign += u64::from(foreign);
-                self.connections.insert(endpoint, Connection { life: self.lives, foreign, ..Connection::default() });
+                self.connections
+                    .insert(endpoint, Connection { incarnation: self.lives, foreign, ..Connection::default() });
                 self.step(ClientInput::Connected { endpoint: EndpointId(endpoint) });
             }
         }
@@ -200,7 +201,7 @@ impl World {
         for request in connection.requests {
             if self.chance(2) {
                 let at = self.now + Span::millis(below(&mut self.rng, 400));
-                self.stray.push(Pending { at, endpoint, life: connection.life, request });
+                self.stray.push(Pending { at, endpoint, incarnation: connection.incarnation, request });
             }
         }
     }
@@ -214,8 +215,8 @@ impl World {
         while let Some(connection) = self.connections.get_mut(&endpoint)
             && let Some(request) = connection.requests.pop_front()
         {
-            let life = connection.life;
-            self.serve(endpoint, life, request);
+            let incarnation = connection.incarnation;
+            self.serve(endpoint, incarnation, request);
             if self.chance(3) {
                 break;
             }
@@ -228,20 +229,22 @@ impl World {
         }
     }
 
-    fn answer(&mut self, endpoint: usize, life: u64, response: ClientResponse) {
-        if let Some(connection) = self.connections.get_mut(&endpoint).filter(|connection| connection.life == life) {
+    fn answer(&mut self, endpoint: usize, incarnation: u64, response: ClientResponse) {
+        if let Some(connection) =
+            self.connections.get_mut(&endpoint).filter(|connection| connection.incarnation == incarnation)
+        {
             connection.responses.push_back(response);
         }
     }
 
-    fn serve(&mut self, endpoint: usize, life: u64, request: ClientRequest) {
+    fn serve(&mut self, endpoint: usize, incarnation: u64, request: ClientRequest) {
         if let ClientRequest { tag, body: Body::Suggest, .. } = request {
-            self.answer(endpoint, life, ClientResponse::Done { tag });
+            self.answer(endpoint, incarnation, ClientResponse::Done { tag });
             return;
         }
         if let ClientRequest { body: Body::Inquire { request }, .. } = request {
             let is_pending = self.log.iter().any(|pending| pending.request.key() == request);
-            self.answer(endpoint, life, ClientResponse::Progress { request, is_pending });
+            self.answer(endpoint, incarnation, ClientResponse::Progress { request, is_pending });
             return;
         }
         if let ClientRequest { tag, body: Body::Members, .. } = request {
@@ -253,7 +256,7 @@ impl World {
                 Some(connection) if connection.foreign => (FOREIGN, [(node, "trap".to_string())].into()),
                 _ => (OURS, members),
             };
-            self.answer(endpoint, life, ClientResponse::Members { tag, node, cluster: Some(cluster), members });
+            self.answer(endpoint, incarnation, ClientResponse::Members { tag, node, cluster: Some(cluster), members });
             return;
         }
         let named = if self.chance(3) { below(&mut self.rng, NODES as u64) as usize } else { self.leader };
@@ -270,10 +273,10 @@ impl World {
             None
         };
         if let Some(refusal) = refusal {
-            self.answer(endpoint, life, ClientResponse::Refused { request: request.key(), refusal });
+            self.answer(endpoint, incarnation, ClientResponse::Refused { request: request.key(), refusal });
         } else if !self.chance(30) {
             let delay = if self.now < HOSTILE_UNTIL { below(&mut self.rng, 40) } else { 2 };
-            self.log.push(Pending { at: self.now + Span::millis(delay), endpoint, life, request });
+            self.log.push(Pending { at: self.now + Span::millis(delay), endpoint, incarnation, request });
         }
     }
 
@@ -283,7 +286,7 @@ impl World {
         for mut pending in core::mem::take(&mut self.log) {
             if self.chance(2) {
                 let (request, refusal) = (pending.request.key(), Refusal::Deposed { leader: None });
-                self.answer(pending.endpoint, pending.life, ClientResponse::Refused { request, refusal });
+                self.answer(pending.endpoint, pending.incarnation, ClientResponse::Refused { request, refusal });
             }
             if self.chance(2) {
                 pending.at = pending.at + Span::millis(below(&mut self.rng, 100));
@@ -303,7 +306,7 @@ impl World {
         }
         for pending in self.log.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
             let response = self.apply(&pending.request);
-            self.answer(pending.endpoint, pending.life, response);
+            self.answer(pending.endpoint, pending.incarnation, response);
         }
     }
 
@@ -376,7 +379,7 @@ fn judge(world: &World, number: usize) -> &'static str {
 }
 
 #[test]
-fn no_hostile_cluster_makes_the_client_lie() {
+fn outcomes_are_correct_under_random_faults() {
     let mut counts = BTreeMap::<&str, u64>::new();
     for seed in 0..200 {
         let world = World::new(seed).run();

@@ -8,7 +8,7 @@ mod overload;
 mod sessions;
 mod watches;
 
-use super::{links::State, *};
+use super::{links::LinkState, *};
 use crate::{
     ids::{ClusterId, Index, NodeId, Revision, Sequence, SessionId},
     message::{Body, ClientRequest, ClientResponse, ClusterFacts, ReadMode, RequestKey},
@@ -25,7 +25,7 @@ const TTL: Span = Span::secs(30);
 const OURS: ClusterFacts = ClusterFacts { id: ClusterId(1), members: 3, quorum: 2 };
 
 /// A client, the time, and the script so far.
-struct Rig {
+struct Harness {
     client: Client,
     now: Time,
     script: String,
@@ -43,7 +43,7 @@ fn addresses(count: usize) -> Vec<String> {
     (0..count).map(|place| format!("a{place}")).collect()
 }
 
-impl Rig {
+impl Harness {
     fn new(endpoints: usize) -> Self {
         Self::with(endpoints, options())
     }
@@ -63,13 +63,13 @@ impl Rig {
         };
         let seed = (0..100).find(starts_at_0).expect("one seed of a hundred begins anywhere");
         let client = Client::new(addresses, options, seed, Time::ZERO);
-        Rig { client, now: Time::ZERO, script: String::new(), sent: Vec::new(), told: Vec::new() }
+        Harness { client, now: Time::ZERO, script: String::new(), sent: Vec::new(), told: Vec::new() }
     }
 
-    fn step(&mut self, said: &str, input: ClientInput) -> &mut Self {
+    fn step(&mut self, label: &str, input: ClientInput) -> &mut Self {
         let mut out = Vec::new();
         self.client.step(self.now, input, &mut out);
-        self.script.push_str(&format!("> {said}\n"));
+        self.script.push_str(&format!("> {label}\n"));
         for output in out {
             self.script.push_str(&format!("  {}\n", text(&output)));
             if let ClientOutput::Send { endpoint, request } = output {
@@ -82,14 +82,14 @@ impl Rig {
     }
 
     fn submit(&mut self, operation: u64, access: Access, deadline: Span) -> &mut Self {
-        let said = format!("submit o{operation} {access:?}");
+        let label = format!("submit o{operation} {access:?}");
         let payload = Bytes::from(format!("p{operation}"));
         let (operation, deadline) = (OperationId(operation), self.now + deadline);
         self.step(
-            &said,
+            &label,
             ClientInput::Submit {
                 operation,
-                ask: access.into(),
+                execution_mode: access.into(),
                 caller: Default::default(),
                 payload,
                 deadline,
@@ -111,7 +111,7 @@ impl Rig {
         let (operation, deadline) = (OperationId(operation), self.now + Span::secs(10));
         let input = ClientInput::Submit {
             operation,
-            ask: Ask::Read(mode),
+            execution_mode: ExecutionMode::Read(mode),
             caller: Default::default(),
             payload,
             deadline,
@@ -132,7 +132,7 @@ impl Rig {
     }
 
     fn up_as(&mut self, endpoint: usize, node: u8) -> &mut Self {
-        let is_called = matches!(self.client.links.state(EndpointId(endpoint)), State::Connecting { .. });
+        let is_called = matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. });
         let start = self.script.len();
         self.connect(endpoint);
         if is_called {
@@ -149,7 +149,7 @@ impl Rig {
     }
 
     /// From now on members report these addresses.
-    fn tell(&mut self, members: &[(u8, &str)]) -> &mut Self {
+    fn report_members(&mut self, members: &[(u8, &str)]) -> &mut Self {
         self.told = owned(members);
         self
     }
@@ -158,14 +158,14 @@ impl Rig {
         self.step(&format!("e{endpoint} is down"), ClientInput::Disconnected { endpoint: EndpointId(endpoint) })
     }
 
-    fn receive(&mut self, endpoint: usize, said: &str, response: ClientResponse) -> &mut Self {
+    fn receive(&mut self, endpoint: usize, label: &str, response: ClientResponse) -> &mut Self {
         let input = ClientInput::Received { endpoint: EndpointId(endpoint), response };
-        self.step(&format!("e{endpoint} says {said}"), input)
+        self.step(&format!("e{endpoint} says {label}"), input)
     }
 
     /// How often an endpoint was asked for the members' addresses.
-    fn questions(&self, endpoint: usize) -> usize {
-        self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_question(request)).count()
+    fn members_requests(&self, endpoint: usize) -> usize {
+        self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_members_request(request)).count()
     }
 
     /// The tag of the last request sent to an endpoint for which `tag_of` returns one.
@@ -263,8 +263,8 @@ impl Rig {
     fn progress(&mut self, endpoint: usize, is_pending: bool) -> &mut Self {
         let inquiries = self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_inquiry(request));
         let request = inquiries.map(|(_, inquiry)| inquiry.key()).next_back().expect("an inquiry was sent there");
-        let said = if is_pending { "pending" } else { "not pending" };
-        self.receive(endpoint, said, ClientResponse::Progress { request, is_pending })
+        let label = if is_pending { "pending" } else { "not pending" };
+        self.receive(endpoint, label, ClientResponse::Progress { request, is_pending })
     }
 
     /// Advances time to the next deadline.
@@ -298,7 +298,7 @@ impl Rig {
 
     /// Waits until the client connects to an endpoint.
     fn call(&mut self, endpoint: usize) -> &mut Self {
-        while !matches!(self.client.links.state(EndpointId(endpoint)), State::Connecting { .. }) {
+        while !matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. }) {
             assert!(self.script.len() < 10_000, "e{endpoint} is never called: {}", self.script);
             self.wake();
         }
@@ -323,7 +323,7 @@ impl Rig {
     }
 }
 
-fn is_question(request: &ClientRequest) -> bool {
+fn is_members_request(request: &ClientRequest) -> bool {
     matches!(request, ClientRequest { body: Body::Members, .. })
 }
 

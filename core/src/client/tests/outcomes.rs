@@ -5,7 +5,7 @@ use expect_test::expect;
 
 #[test]
 fn h15_a_write_refused_everywhere_is_not_done() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     // The deadline comes while it waits for its third attempt.
     rig.refuse_write(0, 1, NOBODY_LEADS).wake().refuse_write(0, 1, Refusal::NotReady).pass(Span::secs(10));
@@ -23,7 +23,7 @@ fn h15_a_write_refused_everywhere_is_not_done() {
 
 #[test]
 fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
-    let mut rig = Rig::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
+    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
     rig.in_session();
     rig.wake().written(0, 1, 1);
     rig.check(expect![[r#"
@@ -37,7 +37,7 @@ fn h15_a_write_in_flight_at_its_deadline_is_unknown() {
 
 #[test]
 fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.in_session();
     rig.wake().wake().up(1).wake().refuse_write(1, 1, NOBODY_LEADS).pass(Span::secs(10));
     rig.check(expect![[r#"
@@ -64,7 +64,7 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 
 #[test]
 fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     // A second write keeps e0 in use, and the first one is lost on a connection that is not silent.
     rig.in_session();
     rig.pass(Span::millis(500)).write(1).progress(0, false).pass(Span::millis(500)).up(1).wake();
@@ -98,7 +98,7 @@ fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() 
 
 #[test]
 fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     rig.down(0).refuse_write(0, 1, NOBODY_LEADS).wake().up(0).refuse_write(0, 1, NOBODY_LEADS);
     rig.wake().refuse_write(0, 1, NOBODY_LEADS).pass(Span::secs(10));
@@ -124,7 +124,7 @@ fn h15_a_refusal_on_an_earlier_connection_settles_nothing() {
 #[test]
 fn h15_invalid_after_a_lost_try_is_unknown_and_without_one_not_done() {
     let invalid = || Refusal::Invalid("no such verb".to_string());
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     rig.refuse_write(0, 1, invalid()).write(1).down(0).wake().up(0).wake().refuse_write(0, 2, invalid());
     rig.check(expect![[r#"
@@ -146,7 +146,7 @@ fn h15_invalid_after_a_lost_try_is_unknown_and_without_one_not_done() {
 
 #[test]
 fn h15_a_deposed_leader_may_have_left_the_write_behind() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     rig.refuse_write(0, 1, Refusal::Deposed { leader: None }).wake().refuse_write(0, 1, NOBODY_LEADS);
     rig.pass(Span::secs(10));
@@ -164,7 +164,7 @@ fn h15_a_deposed_leader_may_have_left_the_write_behind() {
 
 #[test]
 fn a_late_result_counts_on_any_connection_and_only_once() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.in_session();
     rig.wake().wake().up(1).written(1, 1, 1).written(1, 1, 1);
     rig.check(expect![[r#"
@@ -184,7 +184,7 @@ fn a_late_result_counts_on_any_connection_and_only_once() {
 
 #[test]
 fn a_pending_write_refused_as_stale_has_an_unknown_outcome() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     rig.refuse_write(0, 1, Refusal::Stale);
     rig.check(expect![[r#"
@@ -195,7 +195,7 @@ fn a_pending_write_refused_as_stale_has_an_unknown_outcome() {
 
 #[test]
 fn unexpected_answers_are_traced_and_change_nothing() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.in_session();
     rig.up(0).down(1).up(1).registered(0, 2).written(0, 2, 1).written(0, 1, 2);
     for tag in 1..=5 {
@@ -215,8 +215,8 @@ fn unexpected_answers_are_traced_and_change_nothing() {
 }
 
 #[test]
-fn a_participant_read_is_tried_as_such_once_and_a_stale_one_always() {
-    let mut rig = Rig::new(2);
+fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
+    let mut rig = Harness::new(2);
     rig.read_as(1, ReadMode::Participant).read_as(2, ReadMode::Stale).up(0);
     rig.refuse_read(0, 1, NOBODY_LEADS).refuse_read(0, 2, Refusal::OVERLOADED).up(1).wake().wake();
     rig.check(expect![[r#"
@@ -243,7 +243,7 @@ fn a_participant_read_is_tried_as_such_once_and_a_stale_one_always() {
 
 #[test]
 fn a_write_refused_by_a_full_store_is_not_done_at_once() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     rig.refuse_write(0, 1, Refusal::Full { limit: 1000 });
     rig.check(expect![[r#"
@@ -254,7 +254,7 @@ fn a_write_refused_by_a_full_store_is_not_done_at_once() {
 
 #[test]
 fn a_read_of_a_mode_that_is_not_served_is_not_done() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.read_as(1, ReadMode::Participant).up(0);
     rig.refuse_read(0, 1, Refusal::NotServed { mode: ReadMode::Participant });
     rig.check(expect![[r#"

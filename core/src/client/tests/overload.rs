@@ -6,8 +6,8 @@ use expect_test::expect;
 const BUSY: Refusal = Refusal::Overloaded { retry_after: Span::millis(400) };
 
 #[test]
-fn a_write_is_not_repeated_while_the_node_works_on_it() {
-    let mut rig = Rig::new(3);
+fn write_is_not_retried_while_node_reports_progress() {
+    let mut rig = Harness::new(3);
     rig.in_session().tick().progress(0, true).tick().progress(0, true).tick().progress(0, true);
     assert!(rig.now > Time::ZERO + options().try_timeout);
     rig.tick().progress(0, false).tick().check(expect![[r#"
@@ -32,8 +32,8 @@ fn a_write_is_not_repeated_while_the_node_works_on_it() {
 }
 
 #[test]
-fn a_write_is_not_repeated_while_its_inquiry_waits_on_a_connection_that_moves() {
-    let mut rig = Rig::new(3);
+fn write_is_not_retried_while_connection_is_active() {
+    let mut rig = Harness::new(3);
     rig.in_session();
     for _ in 0..4 {
         rig.pass(Span::millis(700)).step("bytes arrive", ClientInput::Receiving { endpoint: EndpointId(0) });
@@ -56,8 +56,8 @@ fn a_write_is_not_repeated_while_its_inquiry_waits_on_a_connection_that_moves() 
 }
 
 #[test]
-fn a_write_carries_its_remaining_time_and_returns_after_the_hint() {
-    let mut rig = Rig::new(3);
+fn write_carries_its_timeout_and_honours_retry_after() {
+    let mut rig = Harness::new(3);
     rig.in_session().refuse_write(0, 1, BUSY).tick();
     let waited = rig.now.since(Time::ZERO);
     assert!((Span::millis(400)..Span::millis(820)).contains(&waited), "{waited}");
@@ -69,7 +69,7 @@ fn a_write_carries_its_remaining_time_and_returns_after_the_hint() {
 
 #[test]
 fn a_refused_write_is_not_done_as_soon_as_no_retry_fits() {
-    let mut rig = Rig::new(3);
+    let mut rig = Harness::new(3);
     rig.in_session().written(0, 1, 1).submit(1, Access::Write, Span::millis(700));
     rig.refuse_write(0, 2, BUSY).check(expect![[r#"
         > e0 says written 1/0 #1
@@ -83,7 +83,7 @@ fn a_refused_write_is_not_done_as_soon_as_no_retry_fits() {
 
 #[test]
 fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
-    let mut rig = Rig::with(3, ClientOptions::default());
+    let mut rig = Harness::with(3, ClientOptions::default());
     rig.in_session().written(0, 1, 1);
     (1..=64).for_each(|operation| _ = rig.submit(operation, Access::Write, Span::secs(60)));
     let (mut answered, mut writes, mut keep_alives) = (2, 0, 0);
@@ -112,7 +112,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
 
 #[test]
 fn a_refused_write_does_not_hold_up_the_mark_unless_an_attempt_was_lost() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
     rig.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).pass(Span::secs(1)).check(expect![[r#"
         > submit o1 Write
@@ -134,15 +134,15 @@ fn a_refused_write_does_not_hold_up_the_mark_unless_an_attempt_was_lost() {
 }
 
 #[test]
-fn a_refresh_overtakes_the_writes_of_its_own_client() {
+fn lease_refresh_has_priority_over_other_writes() {
     let payload = Bytes::from_static(b"refresh");
-    let refresh = |rig: &mut Rig, operation| {
+    let refresh = |rig: &mut Harness, operation| {
         let (operation, payload) = (OperationId(operation), payload.clone());
         rig.step(
             "refresh",
             ClientInput::Submit {
                 operation,
-                ask: Ask::Write,
+                execution_mode: ExecutionMode::Write,
                 caller: Default::default(),
                 payload,
                 deadline: Time::NEVER,
@@ -150,7 +150,7 @@ fn a_refresh_overtakes_the_writes_of_its_own_client() {
             },
         );
     };
-    let mut rig = Rig::with(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
+    let mut rig = Harness::with(1, ClientOptions { operations_max: 100, ..ClientOptions::default() });
     refresh(rig.in_session(), 1);
     rig.written(0, 1, 1).written(0, 1, 2);
     (2..200).for_each(|operation| _ = rig.write(operation));

@@ -5,7 +5,7 @@ use expect_test::expect;
 
 #[test]
 fn the_first_write_opens_a_session_and_a_read_needs_none() {
-    let mut rig = Rig::new(3);
+    let mut rig = Harness::new(3);
     rig.read(1).up(0).value(0, 1);
     rig.write(2).registered(0, 1).written(0, 1, 1);
     rig.check(expect![[r#"
@@ -27,7 +27,7 @@ fn the_first_write_opens_a_session_and_a_read_needs_none() {
 
 #[test]
 fn writes_beyond_the_window_wait_and_the_mark_rises_without_gaps() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session();
     rig.write(1).write(2).written(0, 1, 2).written(0, 1, 1).write(3);
     rig.check(expect![[r#"
@@ -46,7 +46,7 @@ fn writes_beyond_the_window_wait_and_the_mark_rises_without_gaps() {
 
 #[test]
 fn sixty_four_in_flight_complete_in_any_order() {
-    let mut rig = Rig::with(1, ClientOptions { in_flight_max: 64, operations_max: 65, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { in_flight_max: 64, operations_max: 65, ..options() });
     rig.in_session();
     for operation in 1..=64 {
         rig.write(operation);
@@ -69,7 +69,7 @@ fn sixty_four_in_flight_complete_in_any_order() {
 
 #[test]
 fn a_registration_is_tried_again_under_a_new_tag_and_only_its_answer_counts() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.write(1).up(0).wake().wake().up(1).receive(1, "registered 1/0", late_answer());
     rig.registered(1, 2).registered(1, 3);
     rig.check(expect![[r#"
@@ -100,8 +100,8 @@ fn late_answer() -> ClientResponse {
 }
 
 #[test]
-fn a_registration_under_way_is_awaited_for_the_writes_to_come() {
-    let mut rig = Rig::with(1, ClientOptions { try_timeout: Span::secs(2), ..options() });
+fn pending_registration_is_kept_for_later_writes() {
+    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::secs(2), ..options() });
     rig.submit(1, Access::Write, Span::secs(1)).up(0).wake().registered(0, 1).write(2);
     rig.check(expect![[r#"
         > submit o1 Write
@@ -119,8 +119,8 @@ fn a_registration_under_way_is_awaited_for_the_writes_to_come() {
 }
 
 #[test]
-fn writes_without_a_session_end_with_the_reason() {
-    let mut rig = Rig::new(1);
+fn writes_report_the_registration_refusal() {
+    let mut rig = Harness::new(1);
     rig.submit(1, Access::Write, Span::millis(20)).up(0);
     let registration = RequestKey::Tag(rig.session_request_tag(0));
     rig.refuse(0, registration, Refusal::OVERLOADED).pass(Span::millis(20));
@@ -137,7 +137,7 @@ fn writes_without_a_session_end_with_the_reason() {
 
 #[test]
 fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
-    let mut rig = Rig::with(1, ClientOptions { in_flight_max: 3, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { in_flight_max: 3, ..options() });
     // o0 and o2 are sent, o1 is refused and waits, o3 is queued.
     rig.in_session().write(1).write(2).write(3).refuse_write(0, 2, NOBODY_LEADS);
     rig.refuse_write(0, 3, Refusal::Expired).registered(0, 8).written(0, 1, 1).written(0, 8, 1).written(0, 8, 2);
@@ -169,7 +169,7 @@ fn after_expiry_sent_writes_are_unknown_and_unsent_ones_continue() {
 
 #[test]
 fn an_idle_session_is_kept_alive() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session().written(0, 1, 1);
     rig.wake().done(0).wake();
     rig.check(expect![[r#"
@@ -186,7 +186,7 @@ fn an_idle_session_is_kept_alive() {
 
 #[test]
 fn a_write_replaces_a_keep_alive() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session().written(0, 1, 1);
     // Due by now, but the write comes first. A session opened late is due at once.
     rig.now = Time::ZERO + Span::millis(9_900);
@@ -203,8 +203,8 @@ fn a_write_replaces_a_keep_alive() {
 }
 
 #[test]
-fn a_session_that_nobody_keeps_alive_is_not_trusted_with_another_write() {
-    let mut rig = Rig::new(1);
+fn session_without_keep_alive_is_not_reused() {
+    let mut rig = Harness::new(1);
     rig.in_session().written(0, 1, 1).down(0).pass(Span::secs(29)).write(1).up(0);
     rig.check(expect![[r#"
         > e0 says written 1/0 #1
@@ -221,7 +221,7 @@ fn a_session_that_nobody_keeps_alive_is_not_trusted_with_another_write() {
 
 #[test]
 fn a_session_that_may_have_expired_takes_no_new_writes() {
-    let mut rig = Rig::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
+    let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::secs(60), ..options() });
     rig.submit(0, Access::Write, Span::secs(40)).up(0).registered(0, 1).pass(Span::secs(29));
     rig.submit(1, Access::Write, Span::secs(60));
     rig.pass(Span::secs(11)).registered(0, 2);
@@ -247,7 +247,7 @@ fn a_session_that_may_have_expired_takes_no_new_writes() {
 
 #[test]
 fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session().written(0, 1, 1).wake();
     let keep_alive = RequestKey::Tag(rig.session_request_tag(0));
     rig.refuse(0, keep_alive, Refusal::Expired);
@@ -267,7 +267,7 @@ fn a_session_lost_while_idle_is_replaced_only_when_a_write_needs_it() {
 
 #[test]
 fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session().close().write(1).written(0, 1, 1).done(0).write(2).up(0);
     rig.check(expect![[r#"
         > close
@@ -290,7 +290,7 @@ fn closing_finishes_outstanding_operations_and_then_ends_the_session() {
 
 #[test]
 fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.in_session().close().pass(Span::secs(5));
     rig.check(expect![[r#"
         > close
@@ -300,7 +300,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           o0 unknown: it was sent, but no answer came in time
           closed
     "#]]);
-    let mut unanswered = Rig::new(1);
+    let mut unanswered = Harness::new(1);
     unanswered.in_session().written(0, 1, 1).close().pass(Span::secs(5));
     unanswered.check(expect![[r#"
         > e0 says written 1/0 #1
@@ -312,7 +312,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
           disconnect e0
           closed
     "#]]);
-    let mut unused = Rig::new(1);
+    let mut unused = Harness::new(1);
     unused.close();
     unused.check(expect![[r#"
         > close
@@ -322,7 +322,7 @@ fn closing_ends_at_its_deadline_whatever_the_nodes_do() {
 
 #[test]
 fn a_full_client_and_an_oversized_request_are_refused_before_anything_is_sent() {
-    let mut rig = Rig::with(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { operations_max: 2, payload_max: 2, ..options() });
     rig.write(1).read(2).read(3).pass(Span::secs(20)).write(10);
     rig.check(expect![[r#"
         > submit o1 Write
@@ -340,7 +340,7 @@ fn a_full_client_and_an_oversized_request_are_refused_before_anything_is_sent() 
 }
 
 #[test]
-fn options_out_of_bounds_are_named() {
+fn invalid_options_are_reported_by_name() {
     let good = ClientOptions::default;
     assert_eq!(good().check(), Ok(()));
     for (name, bad) in [
@@ -358,7 +358,7 @@ fn options_out_of_bounds_are_named() {
 
 #[test]
 fn f19_the_first_write_of_every_session_is_number_one() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.write(0).up(0).registered(0, 1).written(0, 1, 0).written(0, 1, 1);
     // The session is lost, and the next one starts with the same sequence number.
     rig.write(1).refuse_write(0, 2, Refusal::Expired).write(2).registered(0, 5).written(0, 5, 1);
@@ -391,11 +391,11 @@ fn f19_the_first_write_of_every_session_is_number_one() {
 
 #[test]
 fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
-    let mut before = Rig::new(1);
+    let mut before = Harness::new(1);
     before.in_session().check(expect![""]);
     // The next run of the client has the same seed, tags and numbers, and no memory. Requests of the previous run may
     // still be answered, in its own session.
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
     rig.check(expect![[r#"
         > submit o9 Write

@@ -4,7 +4,7 @@ use super::*;
 use crate::client::{WatchId, watches::PING_TIMEOUTS};
 use expect_test::expect;
 
-impl Rig {
+impl Harness {
     fn watch(&mut self, watch: u64, from: u64) -> &mut Self {
         let payload = Bytes::from(format!("k{watch}"));
         let input = ClientInput::Watch { watch: WatchId(watch), payload, from: Revision(from) };
@@ -42,8 +42,8 @@ impl Rig {
 }
 
 #[test]
-fn a_watch_goes_on_at_another_member_from_the_revision_it_has_reached() {
-    let mut rig = Rig::new(2);
+fn watch_resumes_at_another_member_from_its_revision() {
+    let mut rig = Harness::new(2);
     rig.watch(1, 5).up(0).events(0, 1, (5, 5), "").events(0, 1, (5, 9), "abc").down(0).reach(1).events(
         1,
         1,
@@ -80,7 +80,7 @@ fn a_watch_goes_on_at_another_member_from_the_revision_it_has_reached() {
 
 #[test]
 fn a_watch_ends_only_if_no_member_can_serve_it() {
-    let mut rig = Rig::new(1);
+    let mut rig = Harness::new(1);
     rig.watch(1, 5).up(0).refuse_watch(0, 1, Refusal::OVERLOADED).wake();
     rig.refuse_watch(0, 1, Refusal::Compacted { oldest: Revision(8) });
     rig.watch(2, 1).close();
@@ -105,8 +105,8 @@ fn a_watch_ends_only_if_no_member_can_serve_it() {
 }
 
 #[test]
-fn nothing_more_is_reported_of_a_watch_that_the_application_has_ended() {
-    let mut rig = Rig::new(1);
+fn cancelled_watch_reports_nothing() {
+    let mut rig = Harness::new(1);
     rig.watch(1, 5).up(0).unwatch(1).events(0, 1, (5, 9), "late").unwatch(1);
     let tag = rig.watch_tag(0, 1);
     rig.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (9, 10), "later still");
@@ -127,7 +127,7 @@ fn nothing_more_is_reported_of_a_watch_that_the_application_has_ended() {
 
 #[test]
 fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
-    let mut rig = Rig::with(1, ClientOptions { watch_credit: 100, ..options() });
+    let mut rig = Harness::with(1, ClientOptions { watch_credit: 100, ..options() });
     let text = "x".repeat(60);
     rig.watch(1, 5).up(0).events(0, 1, (5, 6), &text).consume(1, 40).consume(1, 1000).events(0, 1, (6, 7), &text);
     rig.down(0).reach(0).consume(1, 60);
@@ -155,7 +155,7 @@ fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
 
 #[test]
 fn a_dead_connection_with_only_watches_is_noticed() {
-    let mut rig = Rig::new(2);
+    let mut rig = Harness::new(2);
     rig.watch(1, 5).up(0).events(0, 1, (5, 5), "");
     let begin = rig.now;
     rig.reach(1);
@@ -182,8 +182,8 @@ fn a_dead_connection_with_only_watches_is_noticed() {
 
 #[test]
 fn watches_stay_when_operations_move_to_the_leader() {
-    let mut rig = Rig::new(2);
-    rig.tell(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
+    let mut rig = Harness::new(2);
+    rig.report_members(&[(0, "a0"), (1, "a1")]).watch(1, 5).up(0).events(0, 1, (5, 5), "");
     rig.read(1).refuse_read(0, 1, leader_is(1)).up(1).value(1, 1).events(0, 1, (5, 6), "e").watch(2, 6);
     rig.check(expect![[r#"
         > watch w1 from 5
@@ -210,8 +210,8 @@ fn watches_stay_when_operations_move_to_the_leader() {
 }
 
 #[test]
-fn a_watch_with_a_lost_answer_begins_again_where_the_events_are_missing() {
-    let mut rig = Rig::new(1);
+fn watch_restarts_at_the_gap_after_a_lost_response() {
+    let mut rig = Harness::new(1);
     rig.watch(1, 5).up(0).events(0, 1, (5, 6), "a").events(0, 1, (8, 9), "c").events(0, 1, (6, 9), "bc");
     rig.events(0, 1, (6, 9), "bc again");
     rig.check(expect![[r#"
@@ -232,8 +232,8 @@ fn a_watch_with_a_lost_answer_begins_again_where_the_events_are_missing() {
 }
 
 #[test]
-fn the_parts_of_a_revision_are_joined_and_forgotten_with_their_connection() {
-    let mut rig = Rig::new(2);
+fn revision_fragments_are_joined_and_dropped_on_disconnect() {
+    let mut rig = Harness::new(2);
     rig.watch(1, 5).up(0).events(0, 1, (5, 5), "a").down(0).reach(1);
     rig.events(1, 1, (5, 5), "a").events(1, 1, (5, 5), "bb").events(1, 1, (5, 5), "").events(1, 1, (5, 6), "c");
     rig.check(expect![[r#"

@@ -13,84 +13,84 @@ fn index_of(entry: &RecoveredEntry) -> u64 {
 #[test]
 fn written_records_are_read_back() {
     let options = options(64, 64 << 10);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    assert_eq!(bench.recovered.entries, []);
-    bench.append(accepted(1, 1));
-    bench.append(accepted(1, 2));
-    bench.append(Record::Committed { index: Index(3), batch: batch(9, 10_000) });
-    let ticket = bench.journal.ticket();
-    assert!(bench.journal.wants_flush() && !bench.journal.covers(ticket));
-    bench.flush();
-    assert!(!bench.journal.wants_flush() && bench.journal.backlog() > 10_000);
-    bench.settle();
-    assert!(bench.journal.covers(ticket));
-    assert_eq!(bench.journal.backlog(), 0);
-    bench.append(commit_index(1));
-    bench.idle();
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    assert_eq!(harness.recovered.entries, []);
+    harness.append(accepted(1, 1));
+    harness.append(accepted(1, 2));
+    harness.append(Record::Committed { index: Index(3), batch: batch(9, 10_000) });
+    let ticket = harness.journal.ticket();
+    assert!(harness.journal.wants_flush() && !harness.journal.covers(ticket));
+    harness.flush();
+    assert!(!harness.journal.wants_flush() && harness.journal.backlog() > 10_000);
+    harness.settle();
+    assert!(harness.journal.covers(ticket));
+    assert_eq!(harness.journal.backlog(), 0);
+    harness.append(commit_index(1));
+    harness.idle();
 
-    for life in 2..6 {
-        bench = bench.reopen(&options);
-        assert_eq!(bench.recovered.identity.incarnation.0, life);
-        assert_eq!(bench.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), [1, 2, 3]);
-        assert_eq!(bench.recovered.commit_index, Index(1));
-        let [one, two, three] = &bench.recovered.entries[..] else { unreachable!() };
+    for incarnation in 2..6 {
+        harness = harness.reopen(&options);
+        assert_eq!(harness.recovered.identity.incarnation.0, incarnation);
+        assert_eq!(harness.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(harness.recovered.commit_index, Index(1));
+        let [one, two, three] = &harness.recovered.entries[..] else { unreachable!() };
         assert!(one.committed && !two.committed && three.committed);
         assert!(one.certain && two.certain && three.certain);
         assert_eq!(one.accepted, Some((view(1), batch(1001, 8))));
         assert_eq!(two.accepted, Some((view(1), batch(1002, 8))));
         assert_eq!(three.accepted, Some((View::ZERO, batch(9, 10_000))));
-        assert!(!bench.recovered.loss);
+        assert!(!harness.recovered.loss);
     }
 }
 
 #[test]
 fn promises_are_durable_when_their_ticket_is() {
     let options = options(64, 64 << 10);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.journal.promise(view(7));
-    let first = bench.journal.ticket();
-    bench.flush();
-    bench.journal.promise(view(9));
-    let second = bench.journal.ticket();
-    bench.flush();
-    assert!(bench.step() && !bench.journal.covers(first), "a promise needs both halves");
-    assert!(bench.step() && bench.journal.covers(first) && !bench.journal.covers(second));
-    bench.settle();
-    assert!(bench.journal.covers(second));
-    assert_eq!(bench.reopen(&options).recovered.identity.promised, view(9));
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.journal.promise(view(7));
+    let first = harness.journal.ticket();
+    harness.flush();
+    harness.journal.promise(view(9));
+    let second = harness.journal.ticket();
+    harness.flush();
+    assert!(harness.step() && !harness.journal.covers(first), "a promise needs both halves");
+    assert!(harness.step() && harness.journal.covers(first) && !harness.journal.covers(second));
+    harness.settle();
+    assert!(harness.journal.covers(second));
+    assert_eq!(harness.reopen(&options).recovered.identity.promised, view(9));
 }
 
 #[test]
 fn a_log_of_many_segments_is_read_back() {
     let options = options(4, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
+    let mut harness = Harness::running(Disk::formatted(), &options);
     for index in 1..100 {
-        bench.append(accepted(1 + index / 10, index));
+        harness.append(accepted(1 + index / 10, index));
         if index % 3 == 0 {
-            bench.settle();
+            harness.settle();
         }
     }
-    bench.append(Record::Accepted { view: view(20), index: Index(100), batch: batch(7, 50_000) });
-    bench.rounds([accepted(20, 101)]);
-    assert!(bench.disk.files.len() > 25, "{} files", bench.disk.files.len());
-    let bench = bench.reopen(&options).reopen(&options);
-    assert_eq!(bench.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), (1..=101).collect::<Vec<_>>());
-    assert!(bench.recovered.entries.iter().all(|entry| entry.accepted.is_some() && entry.certain));
+    harness.append(Record::Accepted { view: view(20), index: Index(100), batch: batch(7, 50_000) });
+    harness.rounds([accepted(20, 101)]);
+    assert!(harness.disk.files.len() > 25, "{} files", harness.disk.files.len());
+    let harness = harness.reopen(&options).reopen(&options);
+    assert_eq!(harness.recovered.entries.iter().map(index_of).collect::<Vec<_>>(), (1..=101).collect::<Vec<_>>());
+    assert!(harness.recovered.entries.iter().all(|entry| entry.accepted.is_some() && entry.certain));
 }
 
 #[test]
 fn facts_are_parsed_from_the_bytes_of_a_write() {
     let options = options(64, 64 << 10);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1)]);
-    bench.now = bench.now + options.seal_busy();
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1)]);
+    harness.now = harness.now + options.seal_busy();
     let large = batch(5, 5000);
-    bench.append(Record::Accepted { view: view(1), index: Index(2), batch: large.clone() });
-    bench.append(commit_index(1));
-    bench.append(Record::Committed { index: Index(3), batch: batch(6, 7) });
-    bench.flush();
-    let Some(Output::Disk { action: DiskAction::Write { file, writes }, .. }) = bench.pending.front() else {
-        panic!("{:?}", bench.pending)
+    harness.append(Record::Accepted { view: view(1), index: Index(2), batch: large.clone() });
+    harness.append(commit_index(1));
+    harness.append(Record::Committed { index: Index(3), batch: batch(6, 7) });
+    harness.flush();
+    let Some(Output::Disk { action: DiskAction::Write { file, writes }, .. }) = harness.pending.front() else {
+        panic!("{:?}", harness.pending)
     };
     assert_eq!(
         facts(*file, writes),
@@ -108,37 +108,37 @@ fn facts_are_parsed_from_the_bytes_of_a_write() {
 #[test]
 fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
     let options = JournalOptions { persistence: Persistence::None, ..options(64, 64 << 10) };
-    let mut bench = Bench::open(Disk::formatted(), &options);
-    bench.append(accepted(1, 1));
-    bench.journal.promise(view(3));
-    assert!(bench.journal.ready() && bench.journal.covers(bench.journal.ticket()));
-    assert!(!bench.journal.wants_flush());
-    bench.flush();
-    assert!(bench.pending.is_empty() && bench.journal.deadline().is_none());
-    assert_eq!(bench.journal.identity().promised, view(3));
+    let mut harness = Harness::open(Disk::formatted(), &options);
+    harness.append(accepted(1, 1));
+    harness.journal.promise(view(3));
+    assert!(harness.journal.ready() && harness.journal.covers(harness.journal.ticket()));
+    assert!(!harness.journal.wants_flush());
+    harness.flush();
+    assert!(harness.pending.is_empty() && harness.journal.deadline().is_none());
+    assert_eq!(harness.journal.identity().promised, view(3));
     let entered =
         Entered { first: Index(9), draft: ConfigurationDraft::default(), disks: vec![DiskNonce(1)], is_removed: false };
-    bench.journal.enter(View::first_of(Epoch(1)), entered);
-    assert!(bench.journal.covers(bench.journal.ticket()));
-    assert_eq!(Bench::open(bench.disk, &options).recovered.entries, []);
+    harness.journal.enter(View::first_of(Epoch(1)), entered);
+    assert!(harness.journal.covers(harness.journal.ticket()));
+    assert_eq!(Harness::open(harness.disk, &options).recovered.entries, []);
 }
 
 /// If these numbers change, the format has changed: that needs a new version.
 #[test]
 fn the_format_is_that_of_version_8() {
     let options = options(8, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.journal.promise(view(2));
-    bench.rounds([
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.journal.promise(view(2));
+    harness.rounds([
         accepted(2, 1),
         commit_index(1),
         Record::Committed { index: Index(2), batch: batch(3, 9) },
         Record::Whole,
     ]);
-    bench.idle();
-    bench.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
-    let bench = bench.reopen(&options);
-    let hashes: Vec<u64> = bench.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
+    harness.idle();
+    harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
+    let harness = harness.reopen(&options);
+    let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
     let expected = [0xe6a7_2408_8284_a73f, 0x9a59_90e2_995a_4005, 0x5586_a4d3_38a2_7fde];
     assert_eq!(hashes, expected, "identity and two segments: {hashes:x?}");
 }

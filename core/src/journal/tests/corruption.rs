@@ -8,14 +8,14 @@ use super::{
         segment::{data_offset, slot_offset},
     },
     crash::{
-        Act, Cached, Grain, go_on_with_snapshot, half_a_seal, rolling_work, rounds_of_work, work_on_used_segments,
+        Act, Cached, Grain, continue_snapshot, half_seal_interval, rolling_work, rounds_of_work, work_on_used_segments,
     },
-    damage::check_knowledge,
+    damage::check_recovered,
     *,
 };
 
 /// An incarnation on a disk behind a page cache, up to its end or to a crash.
-struct Life {
+struct Run {
     journal: Journal,
     recovered: Recovered,
     disk: Cached,
@@ -23,10 +23,10 @@ struct Life {
     now: Time,
 }
 
-impl Life {
-    fn open(disk: Cached, options: &JournalOptions) -> Life {
+impl Run {
+    fn open(disk: Cached, options: &JournalOptions) -> Run {
         let (journal, recovered) = open(&mut disk.seen(), options).unwrap_or_else(|error| panic!("{error}"));
-        Life { journal, recovered, disk, pending: VecDeque::new(), now: Time(1) }
+        Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1) }
     }
 
     /// Performs the next small step. Returns false if there is none.
@@ -38,13 +38,13 @@ impl Life {
         } else if self.journal.wants_flush() {
             self.journal.flush(self.now, &mut out);
         } else if self.journal.wants_block() {
-            go_on_with_snapshot(&mut self.journal, &mut out);
+            continue_snapshot(&mut self.journal, &mut out);
         } else {
             match acts.next() {
                 None => return false,
                 Some(Act::Snapshot(index)) => self.journal.draft_snapshot(index, index.0, 64, &mut out),
                 Some(Act::Append(records)) => {
-                    self.now = self.now + half_a_seal(&self.journal.options);
+                    self.now = self.now + half_seal_interval(&self.journal.options);
                     records.into_iter().for_each(|record| self.journal.append(record));
                 }
                 Some(Act::Promise(view)) => self.journal.promise(view),
@@ -87,11 +87,11 @@ fn written(acts: &[Act]) -> Vec<(Index, Batch)> {
 fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usize) {
     let written = written(acts);
     let (mut named, mut lost) = (0, 0);
-    let mut life = Life::open(Cached::formatted(), options);
+    let mut incarnation = Run::open(Cached::formatted(), options);
     let mut rest = acts.iter().cloned();
     loop {
-        for crash in life.disk.crashes(&life.pending, grain) {
-            let mut next = Life::open(crash, options);
+        for crash in incarnation.disk.crashes(&incarnation.pending, grain) {
+            let mut next = Run::open(crash, options);
             while !next.journal.ready() {
                 next.step(&mut core::iter::empty());
             }
@@ -104,19 +104,19 @@ fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usiz
                     rotten.write(file, header.offset + 70, b"rot");
                     let (_, mut found) = open(&mut rotten, options).unwrap();
                     found.identity = clean.identity.clone();
-                    assert_eq!(check_knowledge(&clean, &written, &found), Ok(()), "{header:?}");
+                    assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?}");
                     assert!(!found.loss, "its slot names {header:?}");
                     named += usize::from(found != clean);
 
                     rotten.write(file, slot_offset(header.ordinal), &[0; SLOT]);
                     let (_, mut found) = open(&mut rotten, options).unwrap();
                     found.identity = clean.identity.clone();
-                    assert_eq!(check_knowledge(&clean, &written, &found), Ok(()), "{header:?} and its slot");
+                    assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?} and its slot");
                     lost += usize::from(found.loss);
                 }
             }
         }
-        if !life.step(&mut rest) {
+        if !incarnation.step(&mut rest) {
             return (named, lost);
         }
     }

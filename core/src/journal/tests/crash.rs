@@ -1,5 +1,5 @@
 //! Crash tests: a crash at every point, twice in a row. A process crash keeps unsynced writes in the page cache; a
-//! power failure loses any part of them. The recovered log must always be a prefix of the records handed in, contain
+//! power failure loses any part of them. The recovered log must always be a prefix of the records appended, contain
 //! every acknowledged one, and report neither unknown records nor losses, because nothing is corrupt.
 
 use super::*;
@@ -31,8 +31,8 @@ struct Atom {
 pub(super) struct Grain {
     /// Number of atoms into which a record, slot or block is torn.
     pub(super) parts: usize,
-    /// Number of atoms of one operation that are lost or kept independently. The others share the fate of the last of
-    /// them.
+    /// Number of atoms of one operation that are lost or kept independently. The others are lost or kept with the last
+    /// of them.
     pub(super) free: usize,
 }
 
@@ -179,7 +179,7 @@ fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
     atoms
 }
 
-/// All subsets of the first `free` of `count` atoms. The rest share the fate of the last of those.
+/// All subsets of the first `free` of `count` atoms. The rest are included with the last of those.
 fn subsets(count: usize, free: usize) -> Vec<Vec<bool>> {
     let free = free.min(count);
     let subset = |bits: usize| (0..count).map(|place| bits >> place.min(free.saturating_sub(1)) & 1 == 1).collect();
@@ -201,12 +201,12 @@ pub(super) enum Act {
 }
 
 /// Time between loop iterations: the slots of two rounds are written with the third.
-pub(super) fn half_a_seal(options: &JournalOptions) -> Span {
+pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
     Span(options.seal_busy().0.div_ceil(2))
 }
 
 /// Writes the next of three blocks, or the seal.
-pub(super) fn go_on_with_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
+pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
     match journal.draft().expect("one is being written").length {
         length @ (0 | 64) => journal.write_block(&[length as u8; 64], out),
         128 => journal.write_block(b"end", out),
@@ -217,7 +217,7 @@ pub(super) fn go_on_with_snapshot(journal: &mut Journal, out: &mut Vec<Output>) 
 /// What the incarnations so far have done, and what recovery must return.
 #[derive(Clone)]
 struct History {
-    /// In the order in which they were handed in.
+    /// In the order in which they were appended.
     records: Vec<Record>,
     /// Number of acknowledged records.
     vouched: usize,
@@ -300,35 +300,35 @@ impl History {
 struct Explorer {
     options: JournalOptions,
     /// The actions of each incarnation. All but the last one crash.
-    lives: Vec<(Vec<Act>, Grain)>,
+    incarnations: Vec<(Vec<Act>, Grain)>,
     opened: usize,
     /// Number of segment files that were reused.
     reused: usize,
 }
 
 impl Explorer {
-    fn explore(options: &JournalOptions, lives: Vec<(Vec<Act>, Grain)>) -> usize {
-        Self::explore_all(options, lives).opened
+    fn explore(options: &JournalOptions, incarnations: Vec<(Vec<Act>, Grain)>) -> usize {
+        Self::explore_all(options, incarnations).opened
     }
 
-    fn explore_all(options: &JournalOptions, lives: Vec<(Vec<Act>, Grain)>) -> Explorer {
-        let mut explorer = Explorer { options: options.clone(), lives, opened: 0, reused: 0 };
-        explorer.life(0, Cached::formatted(), History::new());
+    fn explore_all(options: &JournalOptions, incarnations: Vec<(Vec<Act>, Grain)>) -> Explorer {
+        let mut explorer = Explorer { options: options.clone(), incarnations, opened: 0, reused: 0 };
+        explorer.incarnation(0, Cached::formatted(), History::new());
         explorer
     }
 
-    fn life(&mut self, number: usize, mut disk: Cached, mut history: History) {
+    fn incarnation(&mut self, number: usize, mut disk: Cached, mut history: History) {
         self.opened += 1;
         let (mut journal, recovered) = open(&mut disk.seen(), &self.options).unwrap_or_else(|error| panic!("{error}"));
         history.reopened(&recovered);
-        let Some((acts, grain)) = self.lives.get(number).cloned() else { return };
+        let Some((acts, grain)) = self.incarnations.get(number).cloned() else { return };
         let mut acts = acts.into_iter();
         let mut pending = VecDeque::new();
         let mut tickets: VecDeque<(Ticket, usize, View)> = VecDeque::new();
         let mut now = Time(1);
         loop {
             for crash in disk.crashes(&pending, grain) {
-                self.life(number + 1, crash, history.clone());
+                self.incarnation(number + 1, crash, history.clone());
             }
             let mut out = Vec::new();
             if let Some(Output::Disk { op, action }) = pending.pop_front() {
@@ -339,7 +339,7 @@ impl Explorer {
             } else if journal.wants_flush() {
                 journal.flush(now, &mut out);
             } else if journal.wants_block() {
-                go_on_with_snapshot(&mut journal, &mut out);
+                continue_snapshot(&mut journal, &mut out);
             } else {
                 match acts.next() {
                     Some(Act::Snapshot(index)) => {
@@ -347,7 +347,7 @@ impl Explorer {
                         journal.draft_snapshot(index, index.0, 64, &mut out);
                     }
                     Some(Act::Append(records)) => {
-                        now = now + half_a_seal(&self.options);
+                        now = now + half_seal_interval(&self.options);
                         records.into_iter().for_each(|record| {
                             history.records.push(record.clone());
                             journal.append(record);
@@ -414,15 +414,15 @@ fn any_part_of_a_write_may_survive_a_crash() {
 }
 
 #[test]
-fn a_crash_may_hit_the_opening_after_a_crash() {
+fn recovery_survives_a_second_crash() {
     let coarse = Grain { parts: 1, free: 4 };
-    let lives = vec![(rounds_of_work(1), coarse), (vec![Act::Append(vec![accepted(9, 1)])], coarse)];
-    let opened = Explorer::explore(&options(32, 4 << 10), lives);
+    let incarnations = vec![(rounds_of_work(1), coarse), (vec![Act::Append(vec![accepted(9, 1)])], coarse)];
+    let opened = Explorer::explore(&options(32, 4 << 10), incarnations);
     assert!(opened > 10_000, "{opened}");
 }
 
 #[test]
-fn the_opening_may_crash_again_and_again() {
+fn recovery_survives_repeated_crashes() {
     let coarse = Grain { parts: 1, free: 2 };
     let first = (rounds_of_work(1)[..2].to_vec(), Grain { parts: 1, free: 1 });
     let opened = Explorer::explore(&options(32, 4 << 10), vec![first, (vec![], coarse), (vec![], coarse)]);
@@ -442,13 +442,13 @@ pub(super) fn rolling_work(first: u64) -> Vec<Act> {
 }
 
 #[test]
-fn roll_over_may_crash_at_every_operation() {
+fn segment_rollover_survives_a_crash_at_every_operation() {
     let fine = Grain { parts: 2, free: 6 };
     let opened = Explorer::explore(&options(4, 4 << 10), vec![(rolling_work(1), fine)]);
     assert!(opened > 2000, "{opened}");
     let coarse = Grain { parts: 1, free: 2 };
-    let lives = vec![(rolling_work(1), coarse), (vec![Act::Append(vec![accepted(9, 1)])], coarse)];
-    let opened = Explorer::explore(&options(4, 4 << 10), lives);
+    let incarnations = vec![(rolling_work(1), coarse), (vec![Act::Append(vec![accepted(9, 1)])], coarse)];
+    let opened = Explorer::explore(&options(4, 4 << 10), incarnations);
     assert!(opened > 5000, "{opened}");
 }
 
@@ -464,7 +464,7 @@ fn sealing_eagerly_survives_the_same_crashes() {
 
 /// Two snapshots over segments of four records. Records are written while a snapshot is.
 #[test]
-fn a_snapshot_may_crash_between_any_two_operations_and_so_may_the_log_below_it() {
+fn snapshot_and_log_survive_a_crash_at_every_operation() {
     let mut work = rolling_work(1);
     work.insert(2, Act::Snapshot(Index(5)));
     work.extend([Act::Snapshot(Index(13)), Act::Append(vec![accepted(9, 15), commit_index(14)]), Act::Idle]);
@@ -497,7 +497,7 @@ fn a_reused_segment_shows_no_old_records() {
     assert!(explored.opened > 2000 && explored.reused == 4, "{} {}", explored.opened, explored.reused);
     let coarse = Grain { parts: 1, free: 2 };
     let again = vec![append(24..30), Act::Snapshot(Index(20)), append(30..36)];
-    let lives = vec![(work, coarse), (again, Grain { parts: 1, free: 1 })];
-    let explored = Explorer::explore_all(&options(4, 4 << 10), lives);
+    let incarnations = vec![(work, coarse), (again, Grain { parts: 1, free: 1 })];
+    let explored = Explorer::explore_all(&options(4, 4 << 10), incarnations);
     assert!(explored.opened > 5000, "{}", explored.opened);
 }

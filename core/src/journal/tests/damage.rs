@@ -36,7 +36,7 @@ impl Disk {
     }
 
     /// The used bytes of segments, and some unused ones.
-    fn telling_bytes(&self) -> Vec<(FileId, u64)> {
+    fn significant_bytes(&self) -> Vec<(FileId, u64)> {
         let segments = self.files.iter().filter(|(file, _)| **file != FileId::Identity);
         let bytes = segments.flat_map(|(file, bytes)| {
             let telling = |place: &usize| bytes[*place] != 0 || place.is_multiple_of(97);
@@ -47,26 +47,26 @@ impl Disk {
 }
 
 /// A directory with all kinds of content: several segments and incarnations, records of every kind, everything sealed.
-fn rich_disk(options: &JournalOptions) -> Bench {
-    let mut bench = Bench::running(Disk::formatted(), options);
-    bench.journal.promise(view(5));
-    bench.rounds((1..8).map(|index| accepted(1, index)));
-    bench.rounds([commit_index(3), accepted(2, 5), accepted(2, 6)]);
-    bench.idle();
-    let mut bench = bench.reopen(options);
-    bench.append(accepted(3, 6));
-    bench.append(accepted(3, 7));
-    bench.rounds([Record::Committed { index: Index(4), batch: batch(1004, 8) }]);
-    bench.append(accepted(3, 9));
-    bench.rounds([commit_index(6), accepted(5, 8)]);
-    bench.rounds([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
-    bench.idle();
-    assert!(bench.disk.files.len() > 4);
-    bench
+fn rich_disk(options: &JournalOptions) -> Harness {
+    let mut harness = Harness::running(Disk::formatted(), options);
+    harness.journal.promise(view(5));
+    harness.rounds((1..8).map(|index| accepted(1, index)));
+    harness.rounds([commit_index(3), accepted(2, 5), accepted(2, 6)]);
+    harness.idle();
+    let mut harness = harness.reopen(options);
+    harness.append(accepted(3, 6));
+    harness.append(accepted(3, 7));
+    harness.rounds([Record::Committed { index: Index(4), batch: batch(1004, 8) }]);
+    harness.append(accepted(3, 9));
+    harness.rounds([commit_index(6), accepted(5, 8)]);
+    harness.rounds([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
+    harness.idle();
+    assert!(harness.disk.files.len() > 4);
+    harness
 }
 
 /// Checks that the state recovered from a damaged disk is true, and complete where it claims to be.
-pub(super) fn check_knowledge(
+pub(super) fn check_recovered(
     clean: &Recovered,
     written: &[(Index, Batch)],
     damaged: &Recovered,
@@ -113,8 +113,8 @@ struct Subject {
 impl Subject {
     fn new() -> Self {
         let options = options(8, 4 << 10);
-        let Bench { disk, written, .. } = rich_disk(&options);
-        let clean = Bench::open(disk.clone(), &options).recovered;
+        let Harness { disk, written, .. } = rich_disk(&options);
+        let clean = Harness::open(disk.clone(), &options).recovered;
         assert!(clean.entries.iter().all(|entry| entry.accepted.is_some() && entry.unknown.is_none()));
         Self { options, disk, clean, written }
     }
@@ -123,11 +123,11 @@ impl Subject {
     fn check(&self, damages: &[Damage]) -> bool {
         let mut disk = self.disk.clone();
         damages.iter().for_each(|damage| disk.damage(damage));
-        let first = Bench::running(disk, &self.options);
-        if let Err(rule) = check_knowledge(&self.clean, &self.written, &first.recovered) {
+        let first = Harness::running(disk, &self.options);
+        if let Err(rule) = check_recovered(&self.clean, &self.written, &first.recovered) {
             panic!("{rule}: {damages:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
         }
-        let again = Bench::open(first.disk, &self.options).recovered;
+        let again = Harness::open(first.disk, &self.options).recovered;
         let same = again.entries == first.recovered.entries && again.commit_index == first.recovered.commit_index;
         assert!(same && again.loss == first.recovered.loss, "{damages:?}: {:#?}\nthen\n{again:#?}", first.recovered);
         first.recovered != self.clean
@@ -138,7 +138,7 @@ impl Subject {
 fn any_flipped_bit_is_noticed_or_without_effect() {
     let subject = Subject::new();
     let mut noticed = 0;
-    for (place, (file, offset)) in subject.disk.telling_bytes().into_iter().enumerate() {
+    for (place, (file, offset)) in subject.disk.significant_bytes().into_iter().enumerate() {
         let damage = Damage::Flip { file, offset, bits: 1 << (place % 8) };
         noticed += usize::from(subject.check(&[damage]));
     }
@@ -148,7 +148,7 @@ fn any_flipped_bit_is_noticed_or_without_effect() {
 #[test]
 fn two_flipped_bits_are_noticed_too() {
     let subject = Subject::new();
-    let bytes = subject.disk.telling_bytes();
+    let bytes = subject.disk.significant_bytes();
     let mut noticed = 0;
     for pair in 0..3000_usize {
         let damages = [pair * 7919, pair * 104_729 + 5].map(|place| {
@@ -161,7 +161,7 @@ fn two_flipped_bits_are_noticed_too() {
 }
 
 #[test]
-fn blocks_of_any_size_may_go_bad() {
+fn damaged_blocks_of_any_size_are_detected() {
     let subject = Subject::new();
     let mut noticed = 0;
     for (file, content) in &subject.disk.files {

@@ -119,30 +119,30 @@ fn open(disk: &mut Disk, options: &JournalOptions) -> Result<(Journal, Recovered
 
 /// A journal, its disk, and the operations between them.
 #[derive(Clone)]
-struct Bench {
+struct Harness {
     journal: Journal,
     recovered: Recovered,
     disk: Disk,
     now: Time,
     pending: VecDeque<Output>,
-    /// Every batch ever handed in, with its index.
+    /// Every batch ever appended, with its index.
     written: Vec<(Index, Batch)>,
     /// Number of segment files created in this incarnation, without reused ones.
     made: usize,
 }
 
-impl Bench {
-    fn open(mut disk: Disk, options: &JournalOptions) -> Bench {
+impl Harness {
+    fn open(mut disk: Disk, options: &JournalOptions) -> Harness {
         let (journal, recovered) = open(&mut disk, options).unwrap_or_else(|error| panic!("{error}"));
-        Bench { journal, recovered, disk, now: Time(1), pending: VecDeque::new(), written: Vec::new(), made: 0 }
+        Harness { journal, recovered, disk, now: Time(1), pending: VecDeque::new(), written: Vec::new(), made: 0 }
     }
 
     /// Opens the journal and completes the opening.
-    fn running(disk: Disk, options: &JournalOptions) -> Bench {
-        let mut bench = Bench::open(disk, options);
-        bench.settle();
-        assert!(bench.journal.ready());
-        bench
+    fn running(disk: Disk, options: &JournalOptions) -> Harness {
+        let mut harness = Harness::open(disk, options);
+        harness.settle();
+        assert!(harness.journal.ready());
+        harness
     }
 
     fn flush(&mut self) {
@@ -216,8 +216,8 @@ impl Bench {
     }
 
     /// The same directory after a clean shutdown.
-    fn reopen(self, options: &JournalOptions) -> Bench {
-        Bench { written: self.written, ..Bench::running(self.disk, options) }
+    fn reopen(self, options: &JournalOptions) -> Harness {
+        Harness { written: self.written, ..Harness::running(self.disk, options) }
     }
 }
 
@@ -234,7 +234,7 @@ fn batch(tag: u64, length: usize) -> Batch {
         acked: Sequence(0),
         payload: Bytes::from(vec![tag as u8; length]),
     });
-    builder.finish(Stamp::of_nobody(Time(tag)))
+    builder.finish(Stamp::without_leader(Time(tag)))
 }
 
 fn accepted(round: u64, index: u64) -> Record {

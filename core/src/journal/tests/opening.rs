@@ -1,4 +1,5 @@
-//! Tests of the opening: which node may open a directory, which damage the identity survives, and the error messages.
+//! Tests of opening a directory: which node may open a directory, which damage the identity survives, and the error
+//! messages.
 
 use super::{
     super::{block::BLOCK, damaged_slots, identity_of},
@@ -13,16 +14,16 @@ const SLOTS: usize = 6;
 /// The identity file before an update that promises view 5, the writes of the update, and the file after it.
 fn update() -> (Disk, Vec<DiskAction>, JournalOptions) {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.journal.promise(view(2));
-    bench.settle();
-    let before = bench.disk.clone();
-    bench.journal.promise(view(5));
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.journal.promise(view(2));
+    harness.settle();
+    let before = harness.disk.clone();
+    harness.journal.promise(view(5));
     let mut writes = Vec::new();
-    bench.flush();
-    while let Some(Output::Disk { action, .. }) = bench.pending.front() {
+    harness.flush();
+    while let Some(Output::Disk { action, .. }) = harness.pending.front() {
         writes.push(action.clone());
-        bench.step();
+        harness.step();
     }
     assert_eq!(writes.len(), 2);
     (before, writes, options)
@@ -34,7 +35,7 @@ fn slots_of(action: &DiskAction) -> &[(u64, Bytes)] {
 }
 
 #[test]
-fn an_interrupted_update_leaves_the_old_promise_or_the_new_one_and_one_slot_may_rot_besides() {
+fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
     let (before, writes, options) = update();
     let mut opened = 0;
     for done in 0..=2 {
@@ -65,7 +66,7 @@ fn an_interrupted_update_leaves_the_old_promise_or_the_new_one_and_one_slot_may_
 }
 
 #[test]
-fn after_an_update_any_two_slots_agreeing_are_enough_and_fewer_are_refused() {
+fn identity_needs_two_matching_slots() {
     let (mut disk, writes, options) = update();
     writes.iter().for_each(|action| disk.perform(action));
     for rotten in 0..1_u32 << SLOTS {
@@ -88,65 +89,65 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
     for first in slots_of(&writes[0]) {
         let mut disk = before.clone();
         disk.write(FileId::Identity, first.0, &first.1);
-        let mut bench = Bench::open(disk, &options);
-        assert_eq!(bench.recovered.identity.promised, view(2));
-        bench.flush();
-        while let Some(Output::Disk { action, .. }) = bench.pending.front() {
+        let mut harness = Harness::open(disk, &options);
+        assert_eq!(harness.recovered.identity.promised, view(2));
+        harness.flush();
+        while let Some(Output::Disk { action, .. }) = harness.pending.front() {
             if let DiskAction::Write { file: FileId::Identity, writes } = action {
                 // The counter is the first field of a slot.
                 assert!(writes.iter().all(|(_, slot)| slot[16] > first.1[16]));
                 for (offset, slot) in writes {
-                    let mut torn = bench.disk.clone();
+                    let mut torn = harness.disk.clone();
                     torn.write(FileId::Identity, *offset, slot);
                     let incarnation = open(&mut torn, &options).unwrap().1.identity.incarnation;
-                    assert!(incarnation >= bench.recovered.identity.incarnation);
+                    assert!(incarnation >= harness.recovered.identity.incarnation);
                 }
             }
-            bench.step();
+            harness.step();
         }
-        assert!(bench.journal.ready());
+        assert!(harness.journal.ready());
     }
 }
 
 /// The promise is repeated in every record, slot and segment header.
 #[test]
-fn a_promise_outlives_an_identity_that_forgot_it() {
+fn promise_is_recovered_from_log_if_identity_is_outdated() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    let old = bench.disk.files[&FileId::Identity].clone();
-    bench.journal.promise(view(7));
-    bench.rounds([accepted(7, 1)]);
-    bench.idle();
-    bench.disk.files.insert(FileId::Identity, old);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    let old = harness.disk.files[&FileId::Identity].clone();
+    harness.journal.promise(view(7));
+    harness.rounds([accepted(7, 1)]);
+    harness.idle();
+    harness.disk.files.insert(FileId::Identity, old);
     for damaged in [0, super::super::segment::slot_offset(0), super::super::segment::data_offset(32)] {
-        let mut disk = bench.disk.clone();
+        let mut disk = harness.disk.clone();
         disk.write(FileId::Segment(1), damaged, &[0x55; 256]);
-        assert_eq!(Bench::open(disk, &options).recovered.identity.promised, view(7));
+        assert_eq!(Harness::open(disk, &options).recovered.identity.promised, view(7));
     }
 }
 
 #[test]
-fn the_bootstrap_is_remembered() {
+fn bootstrap_survives_restart() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
+    let mut harness = Harness::running(Disk::formatted(), &options);
     let nonces: Vec<DiskNonce> = (0..16).map(|member| DiskNonce(u128::MAX - member)).collect();
-    bench.journal.found(ClusterId(77), nonces.clone());
-    let ticket = bench.journal.ticket();
-    bench.settle();
-    assert!(bench.journal.covers(ticket));
-    assert_eq!(identity_of(&bench.disk.files[&FileId::Identity]).as_ref(), Some(bench.journal.identity()));
-    assert_eq!(bench.reopen(&options).recovered.identity.bootstrapped, Some((ClusterId(77), nonces)));
+    harness.journal.record_bootstrap(ClusterId(77), nonces.clone());
+    let ticket = harness.journal.ticket();
+    harness.settle();
+    assert!(harness.journal.covers(ticket));
+    assert_eq!(identity_of(&harness.disk.files[&FileId::Identity]).as_ref(), Some(harness.journal.identity()));
+    assert_eq!(harness.reopen(&options).recovered.identity.bootstrapped, Some((ClusterId(77), nonces)));
 }
 
 #[test]
-fn a_slot_that_differs_is_damage_unless_an_interrupted_update_may_have_left_it() {
+fn differing_slot_is_damage_unless_update_was_interrupted() {
     let image = Disk::formatted().files[&FileId::Identity].to_vec();
     let damage = |slots: &[usize]| {
         let mut image = image.clone();
         slots.iter().for_each(|slot| image[slot * BLOCK + 100] ^= 1 + *slot as u8);
         damaged_slots(&image)
     };
-    assert_eq!(damage(&[]), []);
+    assert!(damage(&[]).is_empty());
     assert_eq!((damage(&[0]), damage(&[4, 5])), (vec![], vec![]));
     assert_eq!(damage(&[1, 5]), [1, 5]);
 }
@@ -155,43 +156,48 @@ fn a_slot_that_differs_is_damage_unless_an_interrupted_update_may_have_left_it()
 fn a_failed_write_is_a_fault_that_names_the_file() {
     let options = options(32, 4096);
     let error = || DiskResult::Failed(DiskError::Io);
-    let mut bench = Bench::open(Disk::formatted(), &options);
+    let mut harness = Harness::open(Disk::formatted(), &options);
     let mut faults = Vec::new();
-    bench.append(accepted(1, 1));
+    harness.append(accepted(1, 1));
     loop {
-        bench.flush();
-        let Some(Output::Disk { op, .. }) = bench.pending.front() else { break };
-        assert_eq!(bench.journal.clone().complete(bench.now, OpId(op.0 + 100), error(), &mut Vec::new()), Ok(false));
-        faults.push(bench.journal.clone().complete(bench.now, *op, error(), &mut Vec::new()).unwrap_err().to_string());
-        assert_eq!(bench.journal.waiting_since(), Some(bench.now));
-        bench.step();
+        harness.flush();
+        let Some(Output::Disk { op, .. }) = harness.pending.front() else { break };
+        assert_eq!(
+            harness.journal.clone().complete(harness.now, OpId(op.0 + 100), error(), &mut Vec::new()),
+            Ok(false)
+        );
+        faults.push(
+            harness.journal.clone().complete(harness.now, *op, error(), &mut Vec::new()).unwrap_err().to_string(),
+        );
+        assert_eq!(harness.journal.waiting_since(), Some(harness.now));
+        harness.step();
     }
     let files: Vec<&str> = faults.iter().filter_map(|fault| fault.split([' ', ':']).nth(1)).collect();
     assert_eq!(files, ["log/00000001.seg", "identity", "identity", "log/00000001.seg"]);
     assert!(faults[0].contains("input/output error"), "{}", faults[0]);
-    assert_eq!(bench.journal.waiting_since(), None);
+    assert_eq!(harness.journal.waiting_since(), None);
 }
 
 #[test]
-fn an_identity_opens_around_slots_that_cannot_be_read() {
+fn identity_opens_despite_unreadable_slots() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1)]);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1)]);
     for slot in [0, 2, 3, 5] {
-        bench.disk.latent.push((FileId::Identity, slot * 4096 + 512, slot * 4096 + 1024));
+        harness.disk.latent.push((FileId::Identity, slot * 4096 + 512, slot * 4096 + 1024));
     }
-    assert!(open(&mut bench.disk, &options).is_ok(), "two equal slots are left");
-    bench.disk.latent.push((FileId::Identity, 4096, 4097));
-    let error = open(&mut bench.disk, &options).map(|_| ()).unwrap_err();
+    assert!(open(&mut harness.disk, &options).is_ok(), "two equal slots are left");
+    harness.disk.latent.push((FileId::Identity, 4096, 4097));
+    let error = open(&mut harness.disk, &options).map(|_| ()).unwrap_err();
     assert_eq!(error, JournalError::IdentityUnreadable { readable: 1 });
 }
 
-fn check(break_it: impl FnOnce(&mut Disk), expected: Expect) {
+fn check(corrupt: impl FnOnce(&mut Disk), expected: Expect) {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1)]);
-    break_it(&mut bench.disk);
-    expected.assert_eq(&wrapped(&open(&mut bench.disk, &options).map(|_| ()).unwrap_err()));
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1)]);
+    corrupt(&mut harness.disk);
+    expected.assert_eq(&wrapped(&open(&mut harness.disk, &options).map(|_| ()).unwrap_err()));
 }
 
 /// Breaks the text into short lines.
@@ -220,7 +226,7 @@ fn of_another_version(block: &mut [u8]) {
 }
 
 #[test]
-fn a_directory_that_does_not_open_says_why_and_what_to_do() {
+fn open_errors_state_cause_and_remedy() {
     check(
         |disk| disk.files.clear(),
         expect![[r#"
@@ -266,7 +272,7 @@ fn a_directory_that_does_not_open_says_why_and_what_to_do() {
         |disk| {
             let mut other = Disk::default();
             format(NODE, DiskNonce(5), &configuration()).iter().for_each(|action| other.perform(action));
-            let other = Bench::running(other, &options(32, 4096)).disk;
+            let other = Harness::running(other, &options(32, 4096)).disk;
             disk.files.insert(FileId::Segment(1), other.files[&FileId::Segment(1)].clone());
         },
         expect![[r#"

@@ -4,7 +4,7 @@
 use super::{
     super::{
         fold::Fold,
-        record::Item,
+        record::StoredRecord,
         segment::{data_offset, slot_offset},
     },
     *,
@@ -14,20 +14,20 @@ use alloc::{format, string::String};
 use expect_test::{Expect, expect};
 
 fn identity() -> Identity {
-    Bench::open(Disk::formatted(), &options(32, 4096)).recovered.identity
+    Harness::open(Disk::formatted(), &options(32, 4096)).recovered.identity
 }
 
-fn item(record: Record) -> Item {
-    Item::Record(record)
+fn item(record: Record) -> StoredRecord {
+    StoredRecord::Record(record)
 }
 
-fn unknown(round: u64, index: u64, committed: bool) -> Item {
+fn unknown(round: u64, index: u64, committed: bool) -> StoredRecord {
     unknown_of(round, index, batch(round * 1000 + index, 8), committed)
 }
 
-fn unknown_of(round: u64, index: u64, batch: Batch, committed: bool) -> Item {
+fn unknown_of(round: u64, index: u64, batch: Batch, committed: bool) -> StoredRecord {
     let unknown = Unknown { view: view(round), digest: batch.digest(), committed };
-    Item::Unknown { index: Index(index), unknown }
+    StoredRecord::Unknown { index: Index(index), unknown }
 }
 
 fn again(round: u64, index: u64, batch: Batch) -> Record {
@@ -64,9 +64,9 @@ fn describe(recovered: &Recovered) -> String {
 }
 
 /// Replays these records, all of one incarnation.
-fn check(items: impl IntoIterator<Item = Item>, expected: Expect) {
+fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let mut fold = Fold::default();
-    fold.begin_life((1, 0));
+    fold.begin_incarnation((1, 0));
     items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.take((1, ordinal), item));
     expected.assert_eq(&describe(&fold.finish(identity(), Index::ZERO)));
 }
@@ -122,7 +122,7 @@ fn a_commit_index_record_commits_the_records_before_it() {
             1: 1001 in 1.n1 unknown in 2.n2 committed"#]],
     );
     check(
-        [item(accepted(1, 1)), Item::Loss, item(commit_index(1)), item(accepted(1, 2)), item(commit_index(2))],
+        [item(accepted(1, 1)), StoredRecord::Loss, item(commit_index(1)), item(accepted(1, 2)), item(commit_index(2))],
         expect![[r#"
             commit index 2, loss
             1: 1001 in 1.n1 uncertain
@@ -131,7 +131,7 @@ fn a_commit_index_record_commits_the_records_before_it() {
 }
 
 #[test]
-fn an_unknown_hides_older_records_unless_it_is_one_of_them() {
+fn unknown_record_hides_older_records_unless_digest_matches() {
     check(
         [item(accepted(1, 1)), unknown(2, 1, false)],
         expect![[r#"
@@ -212,52 +212,52 @@ fn lose(disk: &mut Disk, segment: u64, records: u32, ordinal: u32) {
 #[test]
 fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_the_log() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4)]);
-    bench.idle();
-    lose(&mut bench.disk, 1, 32, 1);
-    let mut bench = bench.reopen(&options);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4)]);
+    harness.idle();
+    lose(&mut harness.disk, 1, 32, 1);
+    let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
         1: 1001 in 1.n1 uncertain
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&bench.recovered));
+    .assert_eq(&describe(&harness.recovered));
 
-    bench.rounds([accepted(2, 1), accepted(2, 2)]);
-    let mut bench = bench.reopen(&options);
+    harness.rounds([accepted(2, 1), accepted(2, 2)]);
+    let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
         1: 2001 in 2.n2
         2: 2002 in 2.n2
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&bench.recovered));
+    .assert_eq(&describe(&harness.recovered));
 
-    bench.rounds([Record::Whole]);
-    let bench = bench.reopen(&options).reopen(&options);
+    harness.rounds([Record::Whole]);
+    let harness = harness.reopen(&options).reopen(&options);
     expect![[r#"
         commit index 0
         1: 2001 in 2.n2
         2: 2002 in 2.n2
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&bench.recovered));
-    assert_eq!(bench.recovered.identity.incarnation, Incarnation(5));
+    .assert_eq(&describe(&harness.recovered));
+    assert_eq!(harness.recovered.identity.incarnation, Incarnation(5));
 }
 
 /// A record that was lost and repaired, and one that is corrupted afterwards, look the same. Only an index up to the
 /// commit index without a committed batch shows the difference.
 #[test]
-fn a_record_that_rots_after_a_loss_was_made_good_is_a_loss_again() {
+fn corruption_after_repair_is_a_new_loss() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4), commit_index(4), accepted(1, 5)]);
-    bench.idle();
-    lose(&mut bench.disk, 1, 32, 1);
-    let mut bench = bench.reopen(&options);
-    bench.rounds([committed(1, batch(1001, 8)), committed(2, batch(1002, 8)), commit_index(4), Record::Whole]);
-    let mut bench = bench.reopen(&options);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4), commit_index(4), accepted(1, 5)]);
+    harness.idle();
+    lose(&mut harness.disk, 1, 32, 1);
+    let mut harness = harness.reopen(&options);
+    harness.rounds([committed(1, batch(1001, 8)), committed(2, batch(1002, 8)), commit_index(4), Record::Whole]);
+    let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 4
         1: 1001 in 1.n1 committed
@@ -265,17 +265,17 @@ fn a_record_that_rots_after_a_loss_was_made_good_is_a_loss_again() {
         3: 1003 in 1.n1 committed
         4: 1004 in 1.n1 committed
         5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&bench.recovered));
-    lose(&mut bench.disk, 1, 32, 2);
-    let mut bench = bench.reopen(&options);
+    .assert_eq(&describe(&harness.recovered));
+    lose(&mut harness.disk, 1, 32, 2);
+    let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 4, loss
         1: 1001 in 1.n1 committed
         2: 1002 in 0.n0 committed
         4: 1004 in 1.n1 committed
         5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&bench.recovered));
-    bench.rounds([committed(3, batch(1003, 8)), commit_index(4), Record::Whole]);
+    .assert_eq(&describe(&harness.recovered));
+    harness.rounds([committed(3, batch(1003, 8)), commit_index(4), Record::Whole]);
     expect![[r#"
         commit index 4
         1: 1001 in 1.n1 committed
@@ -283,43 +283,43 @@ fn a_record_that_rots_after_a_loss_was_made_good_is_a_loss_again() {
         3: 1003 in 0.n0 committed
         4: 1004 in 1.n1 committed
         5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&bench.reopen(&options).recovered));
+    .assert_eq(&describe(&harness.reopen(&options).recovered));
 }
 
 #[test]
 fn a_whole_record_does_not_cover_its_own_incarnation() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
-    bench.idle();
-    lose(&mut bench.disk, 1, 32, 1);
-    let mut bench = bench.reopen(&options);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
+    harness.idle();
+    lose(&mut harness.disk, 1, 32, 1);
+    let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
         1: 1001 in 1.n1 uncertain
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&bench.recovered));
-    bench.rounds([Record::Whole]);
+    .assert_eq(&describe(&harness.recovered));
+    harness.rounds([Record::Whole]);
     expect![[r#"
         commit index 0
         1: 1001 in 1.n1
         3: 1003 in 1.n1
         4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&bench.reopen(&options).recovered));
+    .assert_eq(&describe(&harness.reopen(&options).recovered));
 }
 
 #[test]
 fn a_loss_among_the_newest_rounds_is_remembered() {
     let options = options(32, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
-    bench.idle();
-    lose(&mut bench.disk, 1, 32, 2);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+    harness.idle();
+    lose(&mut harness.disk, 1, 32, 2);
     for _ in 0..3 {
-        bench = bench.reopen(&options);
+        harness = harness.reopen(&options);
         assert_eq!(
-            describe(&bench.recovered),
+            describe(&harness.recovered),
             "commit index 0, loss\n1: 1001 in 1.n1 uncertain\n2: 1002 in 1.n1 uncertain"
         );
     }
@@ -329,50 +329,50 @@ fn a_loss_among_the_newest_rounds_is_remembered() {
 fn a_missing_segment_is_a_loss_at_every_opening() {
     let options = options(4, 4096);
     for missing in 1..=3 {
-        let mut bench = Bench::running(Disk::formatted(), &options);
-        bench.rounds((1..=10).map(|index| accepted(1, index)));
-        bench.idle();
-        assert!(bench.disk.files.remove(&FileId::Segment(missing)).is_some());
+        let mut harness = Harness::running(Disk::formatted(), &options);
+        harness.rounds((1..=10).map(|index| accepted(1, index)));
+        harness.idle();
+        assert!(harness.disk.files.remove(&FileId::Segment(missing)).is_some());
         for _ in 0..3 {
-            bench = bench.reopen(&options);
-            assert!(bench.recovered.loss);
+            harness = harness.reopen(&options);
+            assert!(harness.recovered.loss);
             let lost = (missing - 1) * 4 + 1..=missing * 4;
-            assert!(bench.recovered.entries.iter().all(|entry| !lost.contains(&entry.index.0)));
-            assert!(bench.recovered.entries.iter().all(|entry| entry.certain == (entry.index.0 > *lost.end())));
+            assert!(harness.recovered.entries.iter().all(|entry| !lost.contains(&entry.index.0)));
+            assert!(harness.recovered.entries.iter().all(|entry| entry.certain == (entry.index.0 > *lost.end())));
         }
     }
 }
 
 /// The payload is corrupted right after the acknowledgement, and then the power fails.
 #[test]
-fn sealed_eagerly_a_record_is_named_from_its_acknowledgement_on() {
+fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     let eager = JournalOptions { seal: Seal::Eager, ..options(32, 4096) };
-    let mut bench = Bench::running(Disk::formatted(), &eager);
-    bench.append(accepted(1, 1));
-    let ticket = bench.journal.ticket();
-    bench.flush();
-    assert!(bench.step() && !bench.journal.covers(ticket) && bench.journal.backlog() > 0);
-    assert!(bench.journal.wants_flush(), "the slots do not wait for more records");
-    bench.flush();
-    assert!(bench.step() && bench.journal.covers(ticket) && bench.journal.backlog() == 0);
-    bench.disk.write(FileId::Segment(1), data_offset(32), &[0; 4096]);
-    let bench = bench.reopen(&eager);
-    assert_eq!(describe(&bench.recovered), "commit index 0\n1: unknown in 1.n1");
-    assert_eq!(describe(&bench.reopen(&eager).recovered), "commit index 0\n1: unknown in 1.n1");
+    let mut harness = Harness::running(Disk::formatted(), &eager);
+    harness.append(accepted(1, 1));
+    let ticket = harness.journal.ticket();
+    harness.flush();
+    assert!(harness.step() && !harness.journal.covers(ticket) && harness.journal.backlog() > 0);
+    assert!(harness.journal.wants_flush(), "the slots do not wait for more records");
+    harness.flush();
+    assert!(harness.step() && harness.journal.covers(ticket) && harness.journal.backlog() == 0);
+    harness.disk.write(FileId::Segment(1), data_offset(32), &[0; 4096]);
+    let harness = harness.reopen(&eager);
+    assert_eq!(describe(&harness.recovered), "commit index 0\n1: unknown in 1.n1");
+    assert_eq!(describe(&harness.reopen(&eager).recovered), "commit index 0\n1: unknown in 1.n1");
 }
 
 /// The same with lazy sealing, after the idle time. Before that, a single damaged record counts as torn.
 #[test]
-fn sealed_lazily_a_record_is_named_from_the_idle_time_on() {
+fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);
     for idle in [false, true] {
-        let mut bench = Bench::running(Disk::formatted(), &options);
-        bench.rounds([accepted(1, 1)]);
+        let mut harness = Harness::running(Disk::formatted(), &options);
+        harness.rounds([accepted(1, 1)]);
         if idle {
-            bench.idle();
+            harness.idle();
         }
-        bench.disk.write(FileId::Segment(1), data_offset(32), &[0; 4096]);
+        harness.disk.write(FileId::Segment(1), data_offset(32), &[0; 4096]);
         let expected = if idle { "commit index 0\n1: unknown in 1.n1" } else { "commit index 0" };
-        assert_eq!(describe(&bench.reopen(&options).recovered), expected);
+        assert_eq!(describe(&harness.reopen(&options).recovered), expected);
     }
 }

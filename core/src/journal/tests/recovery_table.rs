@@ -33,10 +33,10 @@ fn record() -> u64 {
 /// the second was durable. Otherwise it is removed.
 fn damaged(body: Body, slot: Slot, later: bool) -> Recovered {
     let options = options(RECORDS, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
-    bench.idle();
-    let mut disk = bench.disk;
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
+    harness.idle();
+    let mut disk = harness.disk;
     let file = FileId::Segment(1);
     let (record_at, slot_at) = (data_offset(RECORDS) + record(), slot_offset(1));
     match body {
@@ -53,7 +53,7 @@ fn damaged(body: Body, slot: Slot, later: bool) -> Recovered {
         disk.write(file, record_at + record(), &vec![0; record() as usize]);
         disk.write(file, slot_offset(2), &[0; SLOT]);
     }
-    Bench::running(disk, &options).recovered
+    Harness::running(disk, &options).recovered
 }
 
 fn describe(recovered: &Recovered, index: u64) -> &'static str {
@@ -65,7 +65,7 @@ fn describe(recovered: &Recovered, index: u64) -> &'static str {
 }
 
 #[test]
-fn the_table_over_all_combinations() {
+fn recovery_table_covers_all_combinations() {
     let mut table = String::from("body    slot       later  second   third  loss\n");
     for body in [Body::Good, Body::Payload, Body::Header] {
         for slot in [Slot::Good, Slot::Blank, Slot::Unreadable] {
@@ -107,16 +107,16 @@ fn the_table_over_all_combinations() {
 #[test]
 fn a_torn_group_commit_loses_the_records_after_the_gap() {
     let options = options(RECORDS, 4096);
-    let mut bench = Bench::running(Disk::formatted(), &options);
-    bench.rounds([accepted(1, 1)]);
+    let mut harness = Harness::running(Disk::formatted(), &options);
+    harness.rounds([accepted(1, 1)]);
     for record in [accepted(1, 2), accepted(2, 1), commit_index(1)] {
-        bench.append(record);
+        harness.append(record);
     }
-    bench.settle();
-    let mut disk = bench.disk;
+    harness.settle();
+    let mut disk = harness.disk;
     let second = data_offset(RECORDS) + 2 * record();
     disk.write(FileId::Segment(1), second, &vec![0; record() as usize]);
-    let recovered = Bench::running(disk, &options).recovered;
+    let recovered = Harness::running(disk, &options).recovered;
     assert_eq!(recovered.commit_index, Index(0), "this commit index covers a lost record");
     assert_eq!(recovered.entries.len(), 2);
     assert!(recovered.entries.iter().all(|entry| !entry.committed && entry.unknown.is_none()));

@@ -1,4 +1,4 @@
-//! An index of intervals of keys: finds the watches that a change concerns.
+//! An index of intervals of keys: finds the watches that a change affects.
 //!
 //! It is an implicit interval tree. The intervals are sorted by their first key, and the middle of each part is the
 //! root of that part. Each root knows the farthest end of its part, so a search skips all parts that end before the
@@ -24,10 +24,10 @@ impl<W: Copy> Interval<W> {
         self.keys.end.as_deref().is_none_or(|end| key < end)
     }
 
-    fn find(&mut self, search: u64, key: &[u8], see: &mut impl FnMut(W)) {
+    fn find(&mut self, search: u64, key: &[u8], visit: &mut impl FnMut(W)) {
         if self.found_in < search && *self.keys.first <= *key && self.ends_after(key) {
             self.found_in = search;
-            self.watchers.iter().for_each(|watcher| see(*watcher));
+            self.watchers.iter().for_each(|watcher| visit(*watcher));
         }
     }
 }
@@ -124,14 +124,14 @@ pub(super) struct Search<'i, W> {
 }
 
 impl<W: Ord + Copy> Search<'_, W> {
-    /// Passes each watcher to `see` whose interval has this key and none of the earlier ones.
-    pub fn find(&mut self, key: &[u8], see: &mut impl FnMut(W)) {
-        self.find_in(0, self.index.sorted.len(), key, see);
+    /// Passes each watcher to `visit` whose interval has this key and none of the earlier ones.
+    pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
+        self.find_in(0, self.index.sorted.len(), key, visit);
         let search = self.index.searches;
-        self.index.recent.iter_mut().for_each(|interval| interval.find(search, key, see));
+        self.index.recent.iter_mut().for_each(|interval| interval.find(search, key, visit));
     }
 
-    fn find_in(&mut self, begin: usize, end: usize, key: &[u8], see: &mut impl FnMut(W)) {
+    fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) {
         if begin == end {
             return;
         }
@@ -139,12 +139,12 @@ impl<W: Ord + Copy> Search<'_, W> {
         if !self.index.sorted[self.index.sorted[middle].farthest].ends_after(key) {
             return;
         }
-        self.find_in(begin, middle, key, see);
+        self.find_in(begin, middle, key, visit);
         let search = self.index.searches;
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
-            root.find(search, key, see);
-            self.find_in(middle + 1, end, key, see);
+            root.find(search, key, visit);
+            self.find_in(middle + 1, end, key, visit);
         }
     }
 }
@@ -159,7 +159,7 @@ mod tests {
     };
 
     #[test]
-    fn a_search_finds_exactly_the_intervals_with_the_key() {
+    fn search_finds_exactly_the_matching_intervals() {
         let mut rng = ChaCha8Rng::seed_from_u64(7);
         let mut draw = |limit: u64| (rng.next_u64() % limit) as u8;
         let (mut index, mut list) = (KeyIndex::default(), Vec::new());

@@ -2,19 +2,19 @@
 //!
 //! A watch is a position in the service's history, not a queue. So a slow client costs no memory, and a watch survives
 //! a restored snapshot. It is in one of two states:
-//! - **In step**: the client has every event so far. Each change of the service is looked up in an index of watched
-//!   keys, and a watch that it concerns falls behind at the revision of that change.
+//! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
+//!   keys, and a watch that it affects falls behind at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, in turn with
 //!   other watches, while the client has given credit and takes data.
 //!
 //! # Guarantees
 //! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
 //!   one before has ended. `next` never passes a revision that is sent in part.
-//! - *No gaps*: a watch is in step only if the last read reached the end of the history. Each later change is looked up
+//! - *No gaps*: a watch is synced only if the last read reached the end of the history. Each later change is looked up
 //!   in the index before the next read. If the history no longer has all changes to look up, all watches fall behind.
-//! - *Honest progress*: `next` is sent together with, or after, all events before it.
-//! - *Never silent*: a watch is refused if its events are compacted, or if its member has not followed the log for an
-//!   election timeout. Its client then continues at another member. A stale watch stays.
+//! - *Accurate progress*: `next` is sent together with, or after, all events before it.
+//! - *No silent stall*: a watch is refused if its events are compacted, or if its member has not followed the log for
+//!   an election timeout. Its client then continues at another member. A stale watch stays.
 
 mod index;
 
@@ -40,7 +40,7 @@ const BYTES_MAX: usize = 256 << 20;
 /// Bytes that a watch takes besides its request.
 const WATCH_BYTES: usize = 400;
 /// Maximum bytes of events in one response, exceeded by the events of one revision at most.
-const PIECE: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Bytes of events that fit into a frame, beside its head and header. A watch that needs more is refused.
 const EVENTS_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// Maximum bytes of events in one step.
@@ -49,33 +49,33 @@ const BYTES_PER_STEP: usize = 1 << 20;
 const SERVED_MIN: usize = 128;
 /// Bytes that a watch counts for in a step if it stays behind, because it has read many changes.
 const LONG_READ: usize = BYTES_PER_STEP / 8;
-/// How often the node looks for watches whose clients know only old progress.
+/// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
 
 /// A connection and the tag of a watch on it.
-type Id = (ConnectionId, u64);
+type WatchId = (ConnectionId, u64);
 
 /// - `queue` contains the watches with `is_queued`. Each of them has something to send, unless its client is slow.
 /// - `bytes` is the sum of the watches' weights.
 /// - Every change up to `seen` was looked up in `index`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
-    watches: BTreeMap<Id, Watch>,
-    index: KeyIndex<Id>,
-    queue: VecDeque<Id>,
+    watches: BTreeMap<WatchId, Watch>,
+    index: KeyIndex<WatchId>,
+    queue: VecDeque<WatchId>,
     /// Connections whose send buffer is full.
     slow: BTreeSet<ConnectionId>,
     seen: Revision,
     bytes: usize,
-    /// Since when the node does not follow the log.
+    /// When the node stopped following the log.
     lost_since: Option<Time>,
     /// The last batch executed when [`Watches::progresses`] was called.
     applied: Index,
     /// The oldest revision that can be read.
     oldest: Revision,
-    /// When to look for old progress, if `seen` or `oldest` has changed since.
+    /// When to check for due progress notifications, if `seen` or `oldest` has changed since.
     progress_at: Time,
-    /// `seen` and `oldest` at the last look.
+    /// `seen` and `oldest` at the last check.
     progress_seen: (Revision, Revision),
 }
 
@@ -84,22 +84,22 @@ struct Watch {
     caller: Caller,
     request: Bytes,
     keys: KeyRange,
-    /// Every event before this revision was sent. In step, it may lag behind the current revision.
+    /// Every event before this revision was sent. In a synced watch, it may lag behind the current revision.
     next: Revision,
     /// How many changes of revision `next` are read already, if it is sent in parts.
     offset: u64,
     is_behind: bool,
     is_queued: bool,
     /// A response is due even without events.
-    is_asked: bool,
-    /// Bytes that the client takes. Negative after a large revision.
+    is_response_due: bool,
+    /// The flow-control credit in bytes. Negative after a large revision.
     credit: i64,
     /// The last `next` that the client knows.
     reported: Revision,
 }
 
-/// The last response, because many clients may watch the same keys.
-struct Sent {
+/// The last response, cached because many clients may watch the same keys.
+struct CachedResponse {
     request: Bytes,
     from: EventCursor,
     next: EventCursor,
@@ -112,7 +112,7 @@ impl Watch {
     }
 
     fn wants_turn(&self) -> bool {
-        self.is_asked || self.is_behind && self.credit > 0
+        self.is_response_due || self.is_behind && self.credit > 0
     }
 }
 
@@ -141,7 +141,7 @@ impl Watches {
     pub fn add<S: Service>(
         &mut self,
         service: &S,
-        id: Id,
+        id: WatchId,
         caller: Caller,
         request: &Bytes,
         from: Revision,
@@ -161,7 +161,7 @@ impl Watches {
             offset: 0,
             is_behind: true,
             is_queued: false,
-            is_asked: true,
+            is_response_due: true,
             credit: credit.into(),
             reported: from,
         };
@@ -179,15 +179,15 @@ impl Watches {
     }
 
     /// Adds to the credit of a watch, and asks for a response.
-    pub fn add_credit(&mut self, id: Id, credit: u32) -> Result<(), Refusal> {
+    pub fn add_credit(&mut self, id: WatchId, credit: u32) -> Result<(), Refusal> {
         let watch = self.watches.get_mut(&id).ok_or(Refusal::Expired)?;
         watch.credit = watch.credit.saturating_add(credit.into());
-        watch.is_asked = true;
+        watch.is_response_due = true;
         self.enqueue(id);
         Ok(())
     }
 
-    pub fn remove(&mut self, id: Id) {
+    pub fn remove(&mut self, id: WatchId) {
         if let Some(watch) = self.watches.remove(&id) {
             self.bytes -= watch.weight();
             self.index.remove(&watch.keys, id);
@@ -201,7 +201,7 @@ impl Watches {
     pub fn forget(&mut self, connection: ConnectionId) {
         self.slow.remove(&connection);
         let of_connection = self.watches.range((connection, 0)..=(connection, u64::MAX));
-        let ids: Vec<Id> = of_connection.map(|(id, _)| *id).collect();
+        let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
         self.queue.retain(|(queued, _)| *queued != connection);
         for id in ids {
             self.watches.get_mut(&id).expect("it was found").is_queued = false;
@@ -215,12 +215,12 @@ impl Watches {
             self.slow.insert(connection);
         } else if self.slow.remove(&connection) {
             let of_connection = self.watches.range((connection, 0)..=(connection, u64::MAX));
-            let ids: Vec<Id> = of_connection.map(|(id, _)| *id).collect();
+            let ids: Vec<WatchId> = of_connection.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.enqueue(id));
         }
     }
 
-    fn enqueue(&mut self, id: Id) {
+    fn enqueue(&mut self, id: WatchId) {
         let watch = self.watches.get_mut(&id).expect("only a watch is queued");
         if !watch.is_queued && watch.wants_turn() && !self.slow.contains(&id.0) {
             watch.is_queued = true;
@@ -230,31 +230,31 @@ impl Watches {
 
     // ---- Changes of the service.
 
-    /// Finds the watches that the latest changes concern.
+    /// Finds the watches that the latest changes affect.
     #[inline]
-    pub fn see_changes<S: Service>(&mut self, service: &S) {
+    pub fn observe_changes<S: Service>(&mut self, service: &S) {
         if !self.watches.is_empty() {
             self.oldest = service.oldest();
             if self.seen < service.revision() {
-                self.look_changes_up(service);
+                self.look_up_changes(service);
             }
         }
     }
 
-    fn look_changes_up<S: Service>(&mut self, service: &S) {
+    fn look_up_changes<S: Service>(&mut self, service: &S) {
         if service.oldest() > self.seen.next() {
             return self.fall_behind(service.revision());
         }
-        let mut concerned = Vec::new();
+        let mut affected = Vec::new();
         let mut search = self.index.search();
         service.changes_after(self.seen, &mut |revision, key| {
-            search.find(key, &mut |id| concerned.push((revision, id)));
+            search.find(key, &mut |id| affected.push((revision, id)));
         });
         self.seen = service.revision();
-        for (revision, id) in concerned {
+        for (revision, id) in affected {
             let watch = self.watches.get_mut(&id).expect("the index has only watches");
             if !watch.is_behind {
-                // A watch from a later revision on may be concerned by a later change, which was not looked up.
+                // A watch from a later revision on may be affected by a later change, which was not looked up.
                 (watch.next, watch.is_behind) = (watch.next.max(revision), true);
                 self.enqueue(id);
             }
@@ -265,7 +265,7 @@ impl Watches {
     fn fall_behind(&mut self, revision: Revision) {
         let first = self.seen.next();
         self.seen = revision;
-        let ids: Vec<Id> = self.watches.keys().copied().collect();
+        let ids: Vec<WatchId> = self.watches.keys().copied().collect();
         for id in ids {
             let watch = self.watches.get_mut(&id).expect("it was found");
             if !watch.is_behind {
@@ -313,7 +313,7 @@ impl Watches {
         }
     }
 
-    fn refuse(&mut self, id: Id, refusal: Refusal, out: &mut Vec<Output>) {
+    fn refuse(&mut self, id: WatchId, refusal: Refusal, out: &mut Vec<Output>) {
         self.remove(id);
         let request = RequestKey::Tag(id.1);
         out.push(Output::Reply { connection: id.0, response: ClientResponse::Refused { request, refusal } });
@@ -325,8 +325,8 @@ impl Watches {
     }
 
     /// Ends all but the stale watches if this node has not followed the log for an election timeout: it has no leader,
-    /// or cannot get the batches that it lacks. Tells clients their progress if they could otherwise miss events after
-    /// a reconnect.
+    /// or cannot get the batches that it lacks. Sends progress notifications to clients that could otherwise miss
+    /// events after a reconnect.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,
@@ -339,7 +339,7 @@ impl Watches {
             self.lost_since = None;
         } else if now.since(*self.lost_since.get_or_insert(now)) >= election_timeout {
             let leaving = self.watches.iter().filter(|(_, watch)| !service.is_stale_watch(&watch.request));
-            let ids: Vec<Id> = leaving.map(|(id, _)| *id).collect();
+            let ids: Vec<WatchId> = leaving.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.refuse(id, Refusal::NotLeader { leader: None }, out));
             self.lost_since = None;
         }
@@ -349,15 +349,15 @@ impl Watches {
         }
     }
 
-    /// Tells a client in step its progress once the last revision that it knows is in the older half of the history. So
-    /// its next watch can continue from there. The number of these responses grows only with the logarithm of the
-    /// number of changes.
+    /// Sends a progress notification to a synced watch once the last revision that its client knows is in the older
+    /// half of the history. So the client's next watch can continue from there. The number of these responses grows
+    /// only with the logarithm of the number of changes.
     fn report_progress<S: Service>(&mut self, service: &S) {
         let middle = Revision(service.oldest().0.midpoint(self.seen.0));
         let is_late = |watch: &Watch| !watch.is_behind && watch.reported < middle;
-        let late: Vec<Id> = self.watches.iter().filter(|(_, watch)| is_late(watch)).map(|(id, _)| *id).collect();
+        let late: Vec<WatchId> = self.watches.iter().filter(|(_, watch)| is_late(watch)).map(|(id, _)| *id).collect();
         for id in late {
-            self.watches.get_mut(&id).expect("it was found").is_asked = true;
+            self.watches.get_mut(&id).expect("it was found").is_response_due = true;
             self.enqueue(id);
         }
     }
@@ -370,15 +370,15 @@ impl Watch {
         &mut self,
         service: &S,
         seen: Revision,
-        (connection, tag): Id,
-        sent: &mut Option<Sent>,
+        (connection, tag): WatchId,
+        sent: &mut Option<CachedResponse>,
         out: &mut Vec<Output>,
     ) -> Result<usize, Refusal> {
         let mut events = Bytes::new();
         if self.is_behind && self.credit > 0 {
-            let room = PIECE.min(self.credit as usize);
+            let room = RESPONSE_BYTES_MAX.min(self.credit as usize);
             let from = EventCursor { revision: self.next, offset: self.offset };
-            let same = |sent: &&mut Sent| (&sent.request, sent.from) == (&self.request, from);
+            let same = |sent: &&mut CachedResponse| (&sent.request, sent.from) == (&self.request, from);
             let next;
             if let Some(sent) = sent.as_mut().filter(same).filter(|sent| sent.events.len() <= room) {
                 (next, events) = (sent.next, sent.events.clone());
@@ -386,11 +386,11 @@ impl Watch {
                 let mut read = Vec::new();
                 next = service.events(&self.request, from, room, &mut read);
                 events = Bytes::from(read);
-                *sent = Some(Sent { request: self.request.clone(), from, next, events: events.clone() });
+                *sent = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
             }
             (self.next, self.offset) = (next.revision, next.offset);
-            // The client waits for the end of a divided revision, even if that has no more events.
-            self.is_asked |= from.offset > 0;
+            // The client waits for the end of a fragmented revision, even if that has no more events.
+            self.is_response_due |= from.offset > 0;
             self.is_behind = self.next <= service.revision();
         } else if !self.is_behind {
             self.next = self.next.max(seen.next());
@@ -399,14 +399,14 @@ impl Watch {
             return Err(Refusal::TooLarge { limit: EVENTS_MAX as u64, actual: events.len() as u64 });
         }
         if self.offset > 0 && self.reported < self.next {
-            // The client knows a part of a revision by its `from`.
+            // The client recognises a fragment of a revision by its `from`.
             let from = core::mem::replace(&mut self.reported, self.next);
             let response = ClientResponse::Events { tag, from, next: self.next, payload: Bytes::new() };
             out.push(Output::Reply { connection, response });
         }
-        if !events.is_empty() || self.is_asked {
+        if !events.is_empty() || self.is_response_due {
             let (from, next) = (core::mem::replace(&mut self.reported, self.next), self.next);
-            self.is_asked = false;
+            self.is_response_due = false;
             self.credit -= events.len() as i64;
             let response = ClientResponse::Events { tag, from, next, payload: events.clone() };
             out.push(Output::Reply { connection, response });

@@ -9,11 +9,11 @@ use rand_chacha::{
 };
 
 /// A change: its revision, key and value.
-type Seen = (Revision, Vec<u8>, Vec<u8>);
+type Change = (Revision, Vec<u8>, Vec<u8>);
 
 /// A service that consists of its history. A watch is two bytes: its first key, and the end of its keys.
 struct Changes {
-    history: Vec<Seen>,
+    history: Vec<Change>,
     revision: Revision,
     oldest: Revision,
 }
@@ -26,7 +26,7 @@ impl Changes {
         self.history.extend(pairs.into_iter().map(|(key, value)| (self.revision, key, value)));
     }
 
-    fn since(&self, revision: Revision) -> &[Seen] {
+    fn since(&self, revision: Revision) -> &[Change] {
         &self.history[self.history.partition_point(|change| change.0 < revision)..]
     }
 }
@@ -44,9 +44,9 @@ impl Service for Changes {
         Ok(KeyRange { first: vec![watch[0]], end: Some(vec![watch[1]]) })
     }
 
-    fn changes_after(&self, revision: Revision, see: &mut dyn FnMut(Revision, &[u8])) {
+    fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
         assert!(revision.next() >= self.oldest);
-        self.since(revision.next()).iter().for_each(|(revision, key, _)| see(*revision, key));
+        self.since(revision.next()).iter().for_each(|(revision, key, _)| visit(*revision, key));
     }
 
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
@@ -95,12 +95,12 @@ struct World {
     rng: ChaCha8Rng,
     service: Changes,
     watches: Watches,
-    clients: BTreeMap<Id, Client>,
+    clients: BTreeMap<WatchId, Client>,
     now: Time,
     counts: [usize; 4],
 }
 
-fn decode(mut payload: &[u8]) -> Vec<Seen> {
+fn decode(mut payload: &[u8]) -> Vec<Change> {
     let mut events = Vec::new();
     while !payload.is_empty() {
         let (event, rest) = postcard::take_from_bytes(payload).unwrap();
@@ -148,10 +148,10 @@ impl World {
     }
 
     /// The events that a client misses, in the revisions before `next`.
-    fn missing(&self, client: &Client, next: Revision) -> Vec<Seen> {
+    fn missing(&self, client: &Client, next: Revision) -> Vec<Change> {
         let (first, last) = &client.keys;
         let wanted =
-            |(revision, key, _): &&Seen| (client.next..next).contains(revision) && (first..last).contains(&key);
+            |(revision, key, _): &&Change| (client.next..next).contains(revision) && (first..last).contains(&key);
         self.service.history.iter().filter(wanted).cloned().collect()
     }
 
@@ -218,12 +218,12 @@ impl World {
             }
             _ => self.serve(),
         }
-        self.watches.see_changes(&self.service);
+        self.watches.observe_changes(&self.service);
     }
 }
 
 #[test]
-fn every_watch_gets_each_event_once_in_order_and_whole_revisions() {
+fn events_arrive_once_in_order_and_in_whole_revisions() {
     let mut counts = [0; 4];
     for seed in 0..30 {
         let mut world = World::new(seed);
@@ -249,7 +249,7 @@ fn every_watch_gets_each_event_once_in_order_and_whole_revisions() {
 }
 
 #[test]
-fn equal_watches_share_the_bytes_of_their_events() {
+fn identical_watches_share_event_buffers() {
     let mut world = World::new(1);
     let request = ALL;
     for tag in 0..3 {
@@ -259,7 +259,7 @@ fn equal_watches_share_the_bytes_of_their_events() {
             .unwrap();
     }
     world.write();
-    world.watches.see_changes(&world.service);
+    world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
     world.watches.serve(&world.service, &mut out);
     let payload = |output: &Output| match output {
@@ -271,26 +271,26 @@ fn equal_watches_share_the_bytes_of_their_events() {
 }
 
 #[test]
-fn watches_end_when_no_leader_is_known_for_an_election_timeout() {
+fn watches_time_out_without_leader() {
     let (mut world, timeout, mut out) = (World::new(1), Span::secs(1), Vec::new());
     world.watch(3, Revision(1));
-    let mut tend = |at: u64, has_leader| {
+    let mut maintain = |at: u64, has_leader| {
         world.watches.maintain(&world.service, Time::ZERO + Span::millis(at), has_leader, timeout, &mut out);
         out.len()
     };
-    assert_eq!([tend(0, false), tend(900, true), tend(1000, false), tend(1999, false)], [0; 4]);
-    assert_eq!(tend(2000, false), 1);
+    assert_eq!([maintain(0, false), maintain(900, true), maintain(1000, false), maintain(1999, false)], [0; 4]);
+    assert_eq!(maintain(2000, false), 1);
     assert!(matches!(&out[0], Output::Reply { response: ClientResponse::Refused { .. }, .. }));
     assert!(world.watches.is_empty());
 }
 
 #[test]
-fn a_revision_that_fits_into_no_response_ends_its_watches() {
+fn oversized_revision_cancels_watch() {
     let mut world = World::new(1);
     let request = ALL;
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, Revision(1), 1000).unwrap();
     world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
-    world.watches.see_changes(&world.service);
+    world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
     world.watches.serve(&world.service, &mut out);
     let [Output::Reply { response: ClientResponse::Refused { request, refusal }, .. }] = &out[..] else {
@@ -301,7 +301,7 @@ fn a_revision_that_fits_into_no_response_ends_its_watches() {
 }
 
 #[test]
-fn a_compaction_tells_clients_their_progress() {
+fn compaction_triggers_progress_notification() {
     let (mut world, mut out) = (World::new(1), Vec::new());
     let request = Bytes::from_static(b"xy");
     (0..20).for_each(|_| world.write());
@@ -309,7 +309,7 @@ fn a_compaction_tells_clients_their_progress() {
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, from, 1000).unwrap();
     let mut responses = |world: &mut World, at| {
         out.clear();
-        world.watches.see_changes(&world.service);
+        world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
         world.watches.serve(&world.service, &mut out);
         out.len()

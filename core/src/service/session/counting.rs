@@ -15,18 +15,18 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The last batch with a stamp.
+/// Decides whether a stamp advances log time, from the last batch with a stamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Counting {
+pub struct StampFilter {
     view: View,
     index: Index,
     /// Whether its stamp counted.
     counts: bool,
 }
 
-impl Counting {
+impl StampFilter {
     /// The state before the first batch.
-    pub const ZERO: Counting = Counting { view: View::ZERO, index: Index::ZERO, counts: true };
+    pub const ZERO: StampFilter = StampFilter { view: View::ZERO, index: Index::ZERO, counts: true };
 
     /// Records the stamp of the batch at `index`, and returns whether it counts.
     pub(super) fn counts(&mut self, index: Index, stamp: &Stamp) -> bool {

@@ -16,31 +16,31 @@
 //! copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do nothing more and
 //! only expires.
 //!
-//! **Log time** advances only by the stamps of client batches, and never goes back; [`Counting`] decides which stamps
-//! count. A session expires after `ttl` of log time without a request. It expires at the start of the first batch that
-//! moves log time that far, so a request of the session in that same batch is too late. Replicas that have applied the
-//! same batches therefore have the same sessions.
+//! **Log time** advances only by the stamps of client batches, and never goes back; [`StampFilter`] decides which
+//! stamps count. A session expires after `ttl` of log time without a request. It expires at the start of the first
+//! batch that moves log time that far, so a request of the session in that same batch is too late. Replicas that have
+//! applied the same batches therefore have the same sessions.
 //!
 //! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused, and does not replace the
 //! session that was silent for longest: its client may be waiting for an answer, and a flood of new sessions must not
 //! make outcomes unknown for all others. Abandoned sessions expire after `ttl`. Kept replies of up to
-//! [`BRIEF_MAX`](super::BRIEF_MAX) bytes are stored in their slot; longer ones share [`KEPT_BYTES_MAX`]. The replies of
-//! one batch take at most [`BATCH_REPLY_BYTES_MAX`], exceeded by one reply.
+//! [`BRIEF_MAX`](super::BRIEF_MAX) bytes are stored in their slot; longer ones share [`CACHED_REPLY_BYTES_MAX`]. The
+//! replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`], exceeded by one reply.
 //!
-//! **Brief replies.** Beyond [`KEPT_BYTES_MAX`], a long reply is delivered, but only its revision and its brief form
-//! ([`Service::abridge`]) are kept. The rule: *every copy of a request gets the revision of the one execution, and
-//! either its reply or the brief form of it.* So a client that repeats a request learns that it is done, and never
-//! something that was not so. The brief form is made when the request is executed, from the reply alone. A form made
-//! later, or from the current state, could differ between replicas, and from the first answer. Room is part of the
+//! **Brief replies.** Beyond [`CACHED_REPLY_BYTES_MAX`], a long reply is delivered, but only its revision and its brief
+//! form ([`Service::abridge`]) are kept. The rule: *every copy of a request gets the revision of the one execution, and
+//! either its reply or the brief form of it.* So a client that repeats a request learns that it is done, and never gets
+//! a wrong result. The brief form is made when the request is executed, from the reply alone. A form made later, or
+//! from the current state, could differ between replicas, and from the first answer. The free space is part of the
 //! replicated state, so all replicas abridge the same replies.
 
 mod counting;
 mod replies;
 mod table;
 
-pub use counting::Counting;
+pub use counting::StampFilter;
 pub use replies::IN_FLIGHT_MAX;
-pub use table::{KEPT_BYTES_MAX, SESSIONS_MAX};
+pub use table::{CACHED_REPLY_BYTES_MAX, SESSIONS_MAX};
 
 use super::{ANTICIPATED_MAX, Access, Applied, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
@@ -51,12 +51,12 @@ use crate::{
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
     message::Refusal,
-    service::origin::{DISTANCE, Origin, RestoredLeases},
+    service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Span, Time},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
-use replies::{Kept, Lookup, Payload};
+use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
 
 /// Once the replies of one batch have this many bytes, its remaining requests are refused without execution. Otherwise
@@ -65,7 +65,7 @@ pub const BATCH_REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// The result of a command, for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum CommandResult {
     /// A session was opened.
     Registered {
         session: SessionId,
@@ -93,15 +93,15 @@ pub enum Answer {
     Overloaded,
 }
 
-impl Answer {
+impl CommandResult {
     /// The refusal to send, if the command was not executed. `Overloaded` means that this copy will never be executed,
     /// so the client may retry.
     pub fn refusal(&self) -> Option<Refusal> {
         match self {
-            Answer::Registered { .. } | Answer::Done | Answer::Reply { .. } => None,
-            Answer::Stale => Some(Refusal::Stale),
-            Answer::Expired => Some(Refusal::Expired),
-            Answer::OutOfWindow | Answer::Overloaded => Some(Refusal::OVERLOADED),
+            CommandResult::Registered { .. } | CommandResult::Done | CommandResult::Reply { .. } => None,
+            CommandResult::Stale => Some(Refusal::Stale),
+            CommandResult::Expired => Some(Refusal::Expired),
+            CommandResult::OutOfWindow | CommandResult::Overloaded => Some(Refusal::OVERLOADED),
         }
     }
 }
@@ -117,15 +117,15 @@ pub struct Machine<S> {
     sessions: Sessions,
     applied: Index,
     log_time: Time,
-    counting: Counting,
+    counting: StampFilter,
     origin: Origin,
     /// Progress of the current snapshot.
-    capture: Stage,
+    capture: SnapshotStage,
 }
 
-/// The position of a snapshot in the state.
+/// Which part a snapshot in progress returns next.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Stage {
+enum SnapshotStage {
     /// There is no snapshot in progress.
     Idle,
     /// The next part is this origin.
@@ -140,28 +140,28 @@ enum Stage {
 
 /// The first byte of each part of a snapshot.
 #[derive(Clone, Copy)]
-enum Tag {
+enum PartTag {
     Session = 1,
     Reply = 2,
     Service = 3,
     Origin = 4,
 }
 
-/// What a part of a snapshot describes.
-pub enum Part<'a> {
+/// The kind of a snapshot part.
+pub enum SnapshotPart<'a> {
     /// A session, or one of its replies.
     Session,
-    /// The service, which has written these bytes.
+    /// A part of the service, with its bytes.
     Service(&'a [u8]),
     Other,
 }
 
-/// Tells what a part after the head of a snapshot describes.
-pub fn classify(part: &[u8]) -> Part<'_> {
+/// The kind of a part that follows the head of a snapshot.
+pub fn classify_snapshot_part(part: &[u8]) -> SnapshotPart<'_> {
     match part.split_first() {
-        Some((tag, _)) if *tag == Tag::Session as u8 || *tag == Tag::Reply as u8 => Part::Session,
-        Some((tag, rest)) if *tag == Tag::Service as u8 => Part::Service(rest),
-        _ => Part::Other,
+        Some((tag, _)) if *tag == PartTag::Session as u8 || *tag == PartTag::Reply as u8 => SnapshotPart::Session,
+        Some((tag, rest)) if *tag == PartTag::Service as u8 => SnapshotPart::Service(rest),
+        _ => SnapshotPart::Other,
     }
 }
 
@@ -173,9 +173,9 @@ impl<S: Service> Machine<S> {
             sessions: Sessions::new(ttl),
             applied: Index::ZERO,
             log_time: Time::ZERO,
-            counting: Counting::ZERO,
+            counting: StampFilter::ZERO,
             origin: Origin::Empty,
-            capture: Stage::Idle,
+            capture: SnapshotStage::Idle,
         }
     }
 
@@ -188,15 +188,15 @@ impl<S: Service> Machine<S> {
     /// Adds the batch that was applied last to `history`, and takes the settings of an epoch that begins after it.
     #[inline]
     pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
-        history.see(self.applied, batch);
+        history.observe(self.applied, batch);
         if let Some(configuration) = history.beginning_after(self.applied) {
             self.configure(configuration);
         }
     }
 
-    /// Executes one committed batch. Appends one [`Answer`] for each command to `answers`, and the trace events
+    /// Executes one committed batch. Appends one [`CommandResult`] for each command to `answers`, and the trace events
     /// `Executed`, `Repeated` and `Expired` to `out`.
-    pub fn apply(&mut self, index: Index, batch: &Batch, out: &mut Vec<Output>, answers: &mut Vec<Answer>) {
+    pub fn apply(&mut self, index: Index, batch: &Batch, out: &mut Vec<Output>, answers: &mut Vec<CommandResult>) {
         assert!(
             index > self.applied,
             "batch {index} comes after batch {}: each is applied once, in order",
@@ -231,55 +231,55 @@ impl<S: Service> Machine<S> {
                     let request = Request { index, position, caller, session, sequence, acked, payload };
                     self.request(&request, &mut replies, out)
                 }
-                Command::KeepAlive { session } if self.sessions.touch(session, self.log_time) => Answer::Done,
-                Command::KeepAlive { .. } => Answer::Expired,
+                Command::KeepAlive { session } if self.sessions.touch(session, self.log_time) => CommandResult::Done,
+                Command::KeepAlive { .. } => CommandResult::Expired,
                 Command::Close { session } => {
                     // Closing a session that does not exist succeeds too.
                     self.sessions.close(session);
-                    Answer::Done
+                    CommandResult::Done
                 }
             };
             answers.push(answer);
         }
-        replies.hand_out(&mut answers[first..]);
+        replies.distribute(&mut answers[first..]);
     }
 
-    fn register(&mut self, session: SessionId) -> Answer {
+    fn register(&mut self, session: SessionId) -> CommandResult {
         if !self.sessions.register(session, self.log_time) {
-            return Answer::Overloaded;
+            return CommandResult::Overloaded;
         }
-        Answer::Registered { session, ttl: self.sessions.ttl() }
+        CommandResult::Registered { session, ttl: self.sessions.ttl() }
     }
 
-    fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> Answer {
+    fn request(&mut self, request: &Request<'_>, replies: &mut BatchReplies, out: &mut Vec<Output>) -> CommandResult {
         let &Request { index, position, caller, session: id, sequence, acked, payload } = request;
         let answer = self.sessions.with(id, self.log_time, |session, room| {
             session.acknowledge(acked);
             match session.look_up(sequence) {
-                Lookup::Stale => Answer::Stale,
-                Lookup::OutOfWindow => Answer::OutOfWindow,
-                Lookup::Kept(kept) => {
+                Lookup::Stale => CommandResult::Stale,
+                Lookup::OutOfWindow => CommandResult::OutOfWindow,
+                Lookup::Cached(kept) => {
                     out.push(Output::Note(Note::Repeated { session: id, sequence }));
                     replies.repeat(position, kept)
                 }
-                Lookup::New if replies.bytes.len() >= BATCH_REPLY_BYTES_MAX => Answer::Overloaded,
+                Lookup::New if replies.bytes.len() >= BATCH_REPLY_BYTES_MAX => CommandResult::Overloaded,
                 Lookup::New => {
                     let at = Applied { index, position, log_time: self.log_time, caller };
                     let reply = replies.append(position, |bytes| self.service.apply(&at, payload, bytes));
                     let revision = self.service.revision();
                     session.keep(sequence, revision, reply, room, |brief| self.service.abridge(reply, brief));
                     Output::put_note(out, Note::Executed { index, position, session: id, sequence });
-                    Answer::Reply { revision, payload: Bytes::new(), first: true }
+                    CommandResult::Reply { revision, payload: Bytes::new(), first: true }
                 }
             }
         });
-        answer.unwrap_or(Answer::Expired)
+        answer.unwrap_or(CommandResult::Expired)
     }
 
     /// Whether no later copy of a write can be executed, because it was executed or its client has given it up.
     pub fn has_executed(&self, session: SessionId, sequence: Sequence) -> bool {
         let lookup = self.sessions.replies(session).map(|replies| replies.look_up(sequence));
-        matches!(lookup, Some(Lookup::Kept(_) | Lookup::Stale))
+        matches!(lookup, Some(Lookup::Cached(_) | Lookup::Stale))
     }
 
     /// Checks whether a request may be proposed ([`Access::Write`]) or evaluated ([`Access::Read`]).
@@ -303,7 +303,7 @@ impl<S: Service> Machine<S> {
     }
 
     /// Decides whether the next stamps count.
-    pub fn counting(&self) -> Counting {
+    pub fn counting(&self) -> StampFilter {
         self.counting
     }
 
@@ -346,51 +346,51 @@ impl<S: Service> Machine<S> {
     pub fn snapshot_begin(&mut self) {
         self.sessions.snapshot_begin();
         self.service.snapshot_begin();
-        self.capture = Stage::Sessions;
+        self.capture = SnapshotStage::Sessions;
         if self.origin != Origin::Empty {
-            self.capture = Stage::Origin(self.origin);
+            self.capture = SnapshotStage::Origin(self.origin);
         }
     }
 
     /// Appends the next part of the snapshot, like [`Service::snapshot_next`].
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
-        match core::mem::replace(&mut self.capture, Stage::Idle) {
-            Stage::Idle => Captured::End,
-            Stage::Origin(origin) => {
-                part.push(Tag::Origin as u8);
+        match core::mem::replace(&mut self.capture, SnapshotStage::Idle) {
+            SnapshotStage::Idle => Captured::End,
+            SnapshotStage::Origin(origin) => {
+                part.push(PartTag::Origin as u8);
                 push_words(part, origin.words());
-                self.capture = Stage::Sessions;
+                self.capture = SnapshotStage::Sessions;
                 Captured::Taken
             }
-            Stage::Sessions => {
+            SnapshotStage::Sessions => {
                 let mut taken = None;
                 let captured = self.sessions.snapshot_next(&mut taken);
-                let next = if captured == Captured::End { Stage::Service } else { Stage::Sessions };
+                let next = if captured == Captured::End { SnapshotStage::Service } else { SnapshotStage::Sessions };
                 self.capture = taken.map_or(next, |session| {
                     let (id, active, mark) = session.head();
-                    part.push(Tag::Session as u8);
+                    part.push(PartTag::Session as u8);
                     push_words(part, [id.index.0, u64::from(id.position), active.0, mark.0]);
-                    Stage::Replies(session, mark)
+                    SnapshotStage::Replies(session, mark)
                 });
-                if captured == Captured::End { Captured::Passed } else { captured }
+                if captured == Captured::End { Captured::Skipped } else { captured }
             }
-            Stage::Replies(session, after) => {
+            SnapshotStage::Replies(session, after) => {
                 let Some((sequence, revision, payload)) = session.reply(after) else {
-                    self.capture = Stage::Sessions;
-                    return Captured::Passed;
+                    self.capture = SnapshotStage::Sessions;
+                    return Captured::Skipped;
                 };
-                part.push(Tag::Reply as u8);
+                part.push(PartTag::Reply as u8);
                 push_words(part, [sequence.0, revision.0]);
                 part.extend_from_slice(payload.bytes());
-                self.capture = Stage::Replies(session, sequence);
+                self.capture = SnapshotStage::Replies(session, sequence);
                 Captured::Taken
             }
-            Stage::Service => {
+            SnapshotStage::Service => {
                 let start = part.len();
-                part.push(Tag::Service as u8);
+                part.push(PartTag::Service as u8);
                 let captured = self.service.snapshot_next(part);
                 if captured != Captured::End {
-                    self.capture = Stage::Service;
+                    self.capture = SnapshotStage::Service;
                 }
                 if captured != Captured::Taken {
                     part.truncate(start);
@@ -400,15 +400,15 @@ impl<S: Service> Machine<S> {
         }
     }
 
-    /// Gives up the current snapshot, if there is one.
+    /// Aborts the current snapshot, if there is one.
     pub fn snapshot_end(&mut self) {
         self.sessions.snapshot_end();
         self.service.snapshot_end();
-        self.capture = Stage::Idle;
+        self.capture = SnapshotStage::Idle;
     }
 
     /// An empty state with these values, ready to restore a snapshot taken at `applied`.
-    pub fn blank(&self, applied: Index, log_time: Time, counting: Counting) -> Self {
+    pub fn blank(&self, applied: Index, log_time: Time, counting: StampFilter) -> Self {
         Self { applied, log_time, counting, ..Self::new(self.service.blank(), self.sessions.ttl()) }
     }
 
@@ -421,7 +421,7 @@ impl<S: Service> Machine<S> {
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(sessions) };
         // Views start again, so no earlier one may decide which stamps count.
-        let (applied, log_time, counting) = (Index(self.applied.0 + DISTANCE), self.log_time, Counting::ZERO);
+        let (applied, log_time, counting) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
         Self { applied, log_time, counting, origin, ..Self::new(self.service, self.sessions.ttl()) }
     }
 
@@ -429,7 +429,7 @@ impl<S: Service> Machine<S> {
     pub fn restore(&mut self, part: &[u8]) -> bool {
         let Some((tag, rest)) = part.split_first() else { return false };
         match *tag {
-            tag if tag == Tag::Session as u8 => match words(rest) {
+            tag if tag == PartTag::Session as u8 => match words(rest) {
                 Some(([index, position, active, mark], [])) => u32::try_from(position).is_ok_and(|position| {
                     let id = SessionId { index: Index(index), position };
                     // A client may acknowledge any number, so any mark is valid.
@@ -438,14 +438,14 @@ impl<S: Service> Machine<S> {
                 }),
                 _ => false,
             },
-            tag if tag == Tag::Reply as u8 => words(rest).is_some_and(|([sequence, revision], reply)| {
+            tag if tag == PartTag::Reply as u8 => words(rest).is_some_and(|([sequence, revision], reply)| {
                 self.sessions.restore_reply(Sequence(sequence), Revision(revision), reply)
             }),
-            tag if tag == Tag::Origin as u8 => match words(rest) {
+            tag if tag == PartTag::Origin as u8 => match words(rest) {
                 Some((words, [])) => Origin::from_words(words, self.applied).map(|it| self.origin = it).is_some(),
                 _ => false,
             },
-            tag if tag == Tag::Service as u8 => self.service.restore(rest),
+            tag if tag == PartTag::Service as u8 => self.service.restore(rest),
             _ => false,
         }
     }
@@ -496,11 +496,11 @@ struct BatchReplies {
 }
 
 /// Buffer space reserved for each reply. Most replies are about that short.
-const REPLY_GUESS: usize = 16;
+const REPLY_BYTES_ESTIMATE: usize = 16;
 
 impl BatchReplies {
     fn new(commands: usize) -> Self {
-        Self { bytes: Vec::with_capacity(commands * REPLY_GUESS), spans: Vec::with_capacity(commands) }
+        Self { bytes: Vec::with_capacity(commands * REPLY_BYTES_ESTIMATE), spans: Vec::with_capacity(commands) }
     }
 
     fn append(&mut self, position: u32, write: impl FnOnce(&mut Vec<u8>)) -> &[u8] {
@@ -511,7 +511,7 @@ impl BatchReplies {
         &self.bytes[start..]
     }
 
-    fn repeat(&mut self, position: u32, kept: &Kept) -> Answer {
+    fn repeat(&mut self, position: u32, kept: &CachedReply) -> CommandResult {
         let payload = match kept.payload() {
             Payload::Inline(reply) => {
                 self.append(position, |bytes| bytes.extend_from_slice(reply.as_slice()));
@@ -519,16 +519,16 @@ impl BatchReplies {
             }
             Payload::Shared(reply) => reply.clone(),
         };
-        Answer::Reply { revision: kept.revision(), payload, first: false }
+        CommandResult::Reply { revision: kept.revision(), payload, first: false }
     }
 
     /// Gives each answer its slice of the buffer. The last answer gets the rest, so that a single reply shares no
     /// buffer.
-    fn hand_out(mut self, answers: &mut [Answer]) {
+    fn distribute(mut self, answers: &mut [CommandResult]) {
         let mut rest = Bytes::from(self.bytes);
         let last = self.spans.pop();
         let mut give = |position: u32, reply: Bytes| match &mut answers[position as usize] {
-            Answer::Reply { payload, .. } => *payload = reply,
+            CommandResult::Reply { payload, .. } => *payload = reply,
             other => unreachable!("only replies have a span, not {other:?}"),
         };
         for (position, start, end) in self.spans {

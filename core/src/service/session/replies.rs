@@ -24,7 +24,7 @@ const INLINE_MAX: usize = BRIEF_MAX;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Replies {
     mark: Sequence,
-    slots: VecDeque<Option<Kept>>,
+    slots: VecDeque<Option<CachedReply>>,
     sum: u64,
     shared_bytes: usize,
 }
@@ -34,7 +34,7 @@ pub(super) enum Lookup<'a> {
     /// At or below the mark.
     Stale,
     /// Executed, above the mark.
-    Kept(&'a Kept),
+    Cached(&'a CachedReply),
     /// Not executed, within the window.
     New,
     /// Beyond the window, so it may not be executed.
@@ -43,7 +43,7 @@ pub(super) enum Lookup<'a> {
 
 /// The reply to the first execution of a request, or its brief form.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Kept {
+pub(super) struct CachedReply {
     revision: Revision,
     payload: Payload,
     hash: u64,
@@ -71,7 +71,7 @@ impl Inline {
     }
 }
 
-impl Kept {
+impl CachedReply {
     pub fn revision(&self) -> Revision {
         self.revision
     }
@@ -140,7 +140,7 @@ impl Replies {
             None if sequence <= self.mark => Lookup::Stale,
             None => Lookup::OutOfWindow,
             Some(slot) => match self.slots.get(slot) {
-                Some(Some(kept)) => Lookup::Kept(kept),
+                Some(Some(kept)) => Lookup::Cached(kept),
                 Some(None) | None => Lookup::New,
             },
         }
@@ -189,7 +189,7 @@ impl Replies {
         while self.slots.len() < slot {
             self.slots.push_back(None);
         }
-        let kept = Kept { revision, payload, hash };
+        let kept = CachedReply { revision, payload, hash };
         match self.slots.get_mut(slot) {
             None => self.slots.extend(core::iter::once_with(|| Some(kept))),
             Some(Some(_)) => panic!("a request executed twice: slot {slot} above {}", self.mark),

@@ -16,7 +16,7 @@ use core::ops::Bound;
 pub const SESSIONS_MAX: usize = 1 << 16;
 
 /// Maximum bytes of long replies kept over all sessions.
-pub const KEPT_BYTES_MAX: usize = 64 << 20;
+pub const CACHED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The open sessions.
 ///
@@ -147,7 +147,7 @@ impl Sessions {
         let session = self.open.get_mut(&id)?;
         let (hash_before, bytes_before) = (session.hash, session.replies.shared_bytes());
         session.active = now;
-        let result = work(&mut session.replies, KEPT_BYTES_MAX - self.kept_bytes);
+        let result = work(&mut session.replies, CACHED_REPLY_BYTES_MAX - self.kept_bytes);
         session.rehash(id);
         self.sum = self.sum.wrapping_sub(hash_before).wrapping_add(session.hash);
         self.kept_bytes = self.kept_bytes - bytes_before + session.replies.shared_bytes();
@@ -208,7 +208,7 @@ impl Sessions {
 
     /// Restores a reply of the session restored last. Returns false if the session cannot have it.
     pub fn restore_reply(&mut self, sequence: Sequence, revision: Revision, reply: &[u8]) -> bool {
-        let room = KEPT_BYTES_MAX - self.kept_bytes;
+        let room = CACHED_REPLY_BYTES_MAX - self.kept_bytes;
         let Some((id, active)) = self.open.last_key_value().map(|(id, session)| (*id, session.active)) else {
             return false;
         };

@@ -35,22 +35,22 @@ impl Log {
 
     fn register(&mut self, stamp: u64) {
         let answers = self.apply(stamp, &[Command::Register]);
-        let [Answer::Registered { session, ttl: TTL }] = answers[..] else { panic!("{answers:?}") };
+        let [CommandResult::Registered { session, ttl: TTL }] = answers[..] else { panic!("{answers:?}") };
         assert_eq!(session, SessionId { index: Index(self.index), position: 0 });
         self.sessions.push(session);
     }
 
-    fn apply(&mut self, stamp: u64, commands: &[Command]) -> Vec<Answer> {
-        self.apply_of(Stamp::of_nobody(Time(stamp)), commands)
+    fn apply(&mut self, stamp: u64, commands: &[Command]) -> Vec<CommandResult> {
+        self.apply_of(Stamp::without_leader(Time(stamp)), commands)
     }
 
-    fn apply_of(&mut self, stamp: Stamp, commands: &[Command]) -> Vec<Answer> {
+    fn apply_of(&mut self, stamp: Stamp, commands: &[Command]) -> Vec<CommandResult> {
         let mut batch = BatchBuilder::default();
         commands.iter().for_each(|command| batch.push(command));
         self.apply_batch(&batch.finish(stamp))
     }
 
-    fn apply_batch(&mut self, batch: &Batch) -> Vec<Answer> {
+    fn apply_batch(&mut self, batch: &Batch) -> Vec<CommandResult> {
         self.index += 1;
         let (mut out, mut answers) = (vec![], vec![]);
         self.machine.apply(Index(self.index), batch, &mut out, &mut answers);
@@ -78,7 +78,7 @@ impl Log {
         Command::Request { session, sequence: Sequence(sequence), acked: Sequence(acked), payload }
     }
 
-    fn one(&mut self, command: Command) -> Answer {
+    fn one(&mut self, command: Command) -> CommandResult {
         self.apply(self.machine.log_time().0, &[command]).remove(0)
     }
 
@@ -88,8 +88,8 @@ impl Log {
 }
 
 /// The expected answer to the `nth` execution.
-fn reply(nth: u64, first: bool) -> Answer {
-    Answer::Reply { revision: Revision(nth), payload: Bytes::copy_from_slice(&nth.to_le_bytes()), first }
+fn reply(nth: u64, first: bool) -> CommandResult {
+    CommandResult::Reply { revision: Revision(nth), payload: Bytes::copy_from_slice(&nth.to_le_bytes()), first }
 }
 
 #[test]
@@ -112,8 +112,8 @@ fn replies_of_any_length_are_repeated_byte_for_byte() {
         let request = log.long_request(0, sequence, 0, hundreds);
         let answers = log.apply(0, &[request.clone(), request.clone()]);
         let later = log.one(request);
-        let payload = |answer: &Answer| match answer {
-            Answer::Reply { payload, .. } => payload.clone(),
+        let payload = |answer: &CommandResult| match answer {
+            CommandResult::Reply { payload, .. } => payload.clone(),
             other => panic!("{other:?}"),
         };
         assert_eq!(payload(&answers[0]).len(), 8 + usize::from(hundreds) * 100);
@@ -136,29 +136,29 @@ fn a_window_of_requests_executes_in_any_order_and_each_once() {
         assert_eq!(log.one(request), reply(nth, false));
     }
     let beyond = log.request(0, window + 1, 0);
-    assert_eq!(log.one(beyond), Answer::OutOfWindow);
+    assert_eq!(log.one(beyond), CommandResult::OutOfWindow);
     let moved = log.request(0, window + 1, 1);
     assert_eq!(log.one(moved), reply(window + 1, true));
     assert_eq!(log.executed(), IN_FLIGHT_MAX + 1);
 }
 
 #[test]
-fn at_or_below_the_mark_is_stale_and_the_mark_never_goes_back() {
+fn acked_sequence_is_stale_and_mark_never_decreases() {
     let mut log = Log::new(1);
     for (sequence, acked, answer) in [
         (1, 0, reply(1, true)),
-        (0, 0, Answer::Stale),
+        (0, 0, CommandResult::Stale),
         (3, 1, reply(2, true)),
-        (1, 0, Answer::Stale),
+        (1, 0, CommandResult::Stale),
         // Acknowledging 2, which never arrived, gives it up.
         (4, 2, reply(3, true)),
-        (2, 0, Answer::Stale),
+        (2, 0, CommandResult::Stale),
         (3, 0, reply(2, false)),
         (66, 0, reply(4, true)),
-        (67, 0, Answer::OutOfWindow),
+        (67, 0, CommandResult::OutOfWindow),
         // Even so the mark moves to 5, and the replies below it are dropped.
-        (70, 5, Answer::OutOfWindow),
-        (4, 0, Answer::Stale),
+        (70, 5, CommandResult::OutOfWindow),
+        (4, 0, CommandResult::Stale),
         (69, 0, reply(5, true)),
     ] {
         let request = log.request(0, sequence, acked);
@@ -167,28 +167,28 @@ fn at_or_below_the_mark_is_stale_and_the_mark_never_goes_back() {
 }
 
 #[test]
-fn nonsense_harms_nobody_but_its_sender() {
+fn invalid_request_affects_only_its_session() {
     let mut log = Log::new(2);
     let kept = log.request(1, 1, 0);
     log.one(kept.clone());
     for (sequence, acked, answer) in [
-        (u64::MAX, 0, Answer::OutOfWindow),
-        (0, 0, Answer::Stale),
-        (5, 5, Answer::Stale),
-        (6, 9, Answer::Stale),
+        (u64::MAX, 0, CommandResult::OutOfWindow),
+        (0, 0, CommandResult::Stale),
+        (5, 5, CommandResult::Stale),
+        (6, 9, CommandResult::Stale),
         (10, 9, reply(2, true)),
         (u64::MAX, u64::MAX - 1, reply(3, true)),
         (u64::MAX, 0, reply(3, false)),
-        (u64::MAX, u64::MAX, Answer::Stale),
-        (1, 0, Answer::Stale),
+        (u64::MAX, u64::MAX, CommandResult::Stale),
+        (1, 0, CommandResult::Stale),
     ] {
         let request = log.request(0, sequence, acked);
         assert_eq!(log.one(request), answer, "sequence {sequence}, acked {acked}");
     }
     assert_eq!(log.one(kept), reply(1, false));
     log.sessions.push(SessionId { index: Index(u64::MAX), position: u32::MAX });
-    let of_nobody = log.request(2, 1, 0);
-    assert_eq!(log.one(of_nobody), Answer::Expired);
+    let without_leader = log.request(2, 1, 0);
+    assert_eq!(log.one(without_leader), CommandResult::Expired);
     assert_eq!(log.executed(), 3);
 }
 
@@ -206,11 +206,11 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!((log.machine.sessions(), log.notes.len()), (3, 0));
     // A request in the batch that moves log time to the expiry comes too late.
     let late = Command::KeepAlive { session: log.sessions[0] };
-    assert_eq!(log.apply(100, &[late]), [Answer::Expired]);
+    assert_eq!(log.apply(100, &[late]), [CommandResult::Expired]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[0] }]);
     assert_eq!(log.machine.next_expiry(), Some(Time(150)));
     let (renewed, lost) = (log.request(1, 1, 0), log.request(0, 1, 0));
-    assert_eq!(log.apply(149, &[renewed, lost]), [reply(2, true), Answer::Expired]);
+    assert_eq!(log.apply(149, &[renewed, lost]), [reply(2, true), CommandResult::Expired]);
     log.apply(150, &[]);
     assert_eq!(log.notes, [Note::Expired { session: log.sessions[2] }]);
     log.apply(u64::MAX, &[]);
@@ -226,10 +226,13 @@ fn stamp(round: u64, since: u64, time: u64) -> Stamp {
 }
 
 #[test]
-fn no_session_is_aged_by_a_leader_that_had_not_seen_its_beginning() {
+fn stamp_of_stale_leader_does_not_age_sessions() {
     for (first, other) in [(2, 1), (1, 2)] {
         let mut log = Log::new(0);
-        assert!(matches!(log.apply_of(stamp(first, 0, 10), &[Command::Register])[..], [Answer::Registered { .. }]));
+        assert!(matches!(
+            log.apply_of(stamp(first, 0, 10), &[Command::Register])[..],
+            [CommandResult::Registered { .. }]
+        ));
         // This leader started from the same log time, longer ago. Its proposal is valid, but its stamp does not count.
         assert_eq!(log.apply_of(stamp(other, 0, 500), &[]), []);
         assert_eq!(log.apply_of(stamp(other, 0, 700), &[]), []);
@@ -258,22 +261,22 @@ fn a_closed_session_is_gone_and_may_be_closed_again() {
     let mut log = Log::new(2);
     let fresh = log.machine.clone();
     let close = Command::Close { session: log.sessions[1] };
-    assert_eq!(log.apply(0, &[close.clone(), close]), [Answer::Done, Answer::Done]);
+    assert_eq!(log.apply(0, &[close.clone(), close]), [CommandResult::Done, CommandResult::Done]);
     let (request, keep_alive) = (log.request(1, 1, 0), Command::KeepAlive { session: log.sessions[1] });
-    assert_eq!(log.apply(0, &[request, keep_alive]), [Answer::Expired, Answer::Expired]);
+    assert_eq!(log.apply(0, &[request, keep_alive]), [CommandResult::Expired, CommandResult::Expired]);
     assert_eq!((log.machine.sessions(), log.notes.len()), (1, 0));
     assert_ne!(log.machine.state_hash(), fresh.state_hash());
 }
 
 #[test]
-fn the_table_of_sessions_is_bounded_and_a_newcomer_ends_nobody() {
+fn full_session_table_refuses_registration_without_eviction() {
     let mut log = Log::new(1);
     let mut batch = BatchBuilder::default();
     (0..SESSIONS_MAX).for_each(|_| batch.push(&Command::Register));
-    let answers = log.apply_batch(&batch.finish(Stamp::of_nobody(Time(0))));
-    assert_eq!(answers.iter().filter(|answer| **answer == Answer::Overloaded).count(), 1);
-    assert_eq!((answers.last(), log.machine.sessions()), (Some(&Answer::Overloaded), SESSIONS_MAX));
-    assert_eq!(Answer::Overloaded.refusal(), Some(Refusal::OVERLOADED));
+    let answers = log.apply_batch(&batch.finish(Stamp::without_leader(Time(0))));
+    assert_eq!(answers.iter().filter(|answer| **answer == CommandResult::Overloaded).count(), 1);
+    assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), SESSIONS_MAX));
+    assert_eq!(CommandResult::Overloaded.refusal(), Some(Refusal::OVERLOADED));
     let request = log.request(0, 1, 0);
     assert_eq!(log.one(request), reply(1, true));
     log.apply(100, &[]);
@@ -281,18 +284,18 @@ fn the_table_of_sessions_is_bounded_and_a_newcomer_ends_nobody() {
 }
 
 #[test]
-fn a_reply_without_room_is_delivered_once_and_then_in_its_brief_form() {
+fn reply_over_cache_limit_is_abridged_on_retry() {
     let mut sessions = Sessions::new(TTL);
     let id = SessionId { index: Index(1), position: 0 };
     sessions.register(id, Time(0));
-    let long = vec![7; KEPT_BYTES_MAX - 10];
+    let long = vec![7; CACHED_REPLY_BYTES_MAX - 10];
     sessions.with(id, Time(0), |session, room| session.keep(Sequence(1), Revision(1), &long, room, |_| ()));
     sessions.with(id, Time(0), |session, room| {
         assert_eq!(room, 10);
         session.keep(Sequence(2), Revision(2), &[0; 39], room, |brief| brief.extend_from_slice(b"brief"));
         session.keep(Sequence(3), Revision(2), &[0; 38], room, |_| panic!("short replies are always kept"));
         let kept = |sequence| match session.look_up(Sequence(sequence)) {
-            Lookup::Kept(kept) => kept.clone(),
+            Lookup::Cached(kept) => kept.clone(),
             _ => panic!("{sequence} is kept in some form"),
         };
         assert_eq!((kept(2).revision(), kept(2).payload().bytes()), (Revision(2), &b"brief"[..]));
@@ -300,7 +303,7 @@ fn a_reply_without_room_is_delivered_once_and_then_in_its_brief_form() {
     });
     assert_eq!(sessions.fingerprint(), sessions.fingerprint_from_scratch());
     sessions.with(id, Time(0), |session, _| session.acknowledge(Sequence(1)));
-    sessions.with(id, Time(0), |_, room| assert_eq!(room, KEPT_BYTES_MAX));
+    sessions.with(id, Time(0), |_, room| assert_eq!(room, CACHED_REPLY_BYTES_MAX));
     assert_eq!(sessions.fingerprint(), sessions.fingerprint_from_scratch());
 }
 
@@ -311,12 +314,12 @@ fn the_replies_of_one_batch_are_bounded() {
     for sequence in 1..=30 {
         (0..60).for_each(|session| batch.push(&log.long_request(session, sequence, 0, 255)));
     }
-    let batch = batch.finish(Stamp::of_nobody(Time(0)));
+    let batch = batch.finish(Stamp::without_leader(Time(0)));
     let answers = log.apply_batch(&batch);
     let fit = BATCH_REPLY_BYTES_MAX / 25_508 + 1;
     assert_eq!(log.executed(), fit);
-    assert!(answers[..fit].iter().all(|answer| matches!(answer, Answer::Reply { first: true, .. })));
-    assert!(answers[fit..].iter().all(|answer| *answer == Answer::Overloaded));
+    assert!(answers[..fit].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
+    assert!(answers[fit..].iter().all(|answer| *answer == CommandResult::Overloaded));
     // A refused request was not executed, and may be retried.
     log.apply_batch(&batch);
     assert_eq!(log.executed(), 2 * fit);
@@ -360,7 +363,7 @@ fn any_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -> B
 }
 
 #[test]
-fn machines_fed_the_same_batches_are_equal_and_their_hash_is_that_of_their_state() {
+fn same_batches_give_same_state_and_hash() {
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut one, mut other) = (Machine::new(Tape::default(), TTL), Machine::new(Tape::default(), TTL));
@@ -378,7 +381,7 @@ fn machines_fed_the_same_batches_are_equal_and_their_hash_is_that_of_their_state
             assert_eq!(one.state_hash(), other.state_hash());
             hashes.push(one.state_hash());
             sessions.extend(answers.iter().filter_map(|answer| match answer {
-                Answer::Registered { session, .. } => Some(*session),
+                CommandResult::Registered { session, .. } => Some(*session),
                 _ => None,
             }));
             sessions.drain(..sessions.len().saturating_sub(6));
@@ -400,7 +403,7 @@ fn f19_no_small_number_counts_as_seen() {
     // Zero is the mark of a client that has received no answer. No request has it as its number, so nothing is
     // executed.
     let request = log.request(0, 0, 0);
-    assert_eq!(log.one(request), Answer::Stale);
+    assert_eq!(log.one(request), CommandResult::Stale);
     let request = log.request(0, 2, 0);
     assert_eq!(log.one(request), reply(3, true));
 }
@@ -413,7 +416,7 @@ fn f20_no_two_sessions_have_one_id_and_none_has_the_replies_of_another() {
     // A client that returns, alone and with others in the same batch; and after all of them have expired.
     log.register(0);
     log.apply(0, &[Command::Register, Command::Register]).iter().for_each(|answer| match answer {
-        Answer::Registered { session, .. } => log.sessions.push(*session),
+        CommandResult::Registered { session, .. } => log.sessions.push(*session),
         other => panic!("{other:?}"),
     });
     log.register(1_000);
@@ -424,5 +427,5 @@ fn f20_no_two_sessions_have_one_id_and_none_has_the_replies_of_another() {
     let request = log.request(4, 1, 0);
     assert_eq!(log.one(request), reply(2, true), "the same number, and not the reply of the first session's");
     let request = log.request(0, 1, 0);
-    assert_eq!(log.one(request), Answer::Expired);
+    assert_eq!(log.one(request), CommandResult::Expired);
 }

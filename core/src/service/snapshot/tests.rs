@@ -40,7 +40,7 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
         let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
         let (disks, addresses) = (vec![DiskNonce(1); named.min(1)], vec![Default::default(); named / 2]);
         let change = Change { epoch: Epoch(epoch), level: named.max(1) as u32, draft, disks, addresses };
-        load.history.see(Index(at), &Batch::change(&change));
+        load.history.observe(Index(at), &Batch::change(&change));
         let whole = load.snapshot();
         let mut restorer = Restorer::begin(&load.machine, &genesis);
         let restored = restorer.take(&whole[0]).and_then(|()| restorer.finish(index, state_hash));
@@ -53,7 +53,7 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
 }
 
 #[test]
-fn no_state_counts_so_far_that_it_overflows() {
+fn snapshot_with_overflowing_counter_is_rejected() {
     let load = Load::new();
     let configurations: Vec<_> =
         load.history.parts().into_iter().map(|(first, change)| (first, change.draft)).collect();
@@ -67,10 +67,10 @@ fn no_state_counts_so_far_that_it_overflows() {
     };
     let head = |index, time| {
         let (index, log_time) = (Index(index), Time(time));
-        Head { index, log_time, configurations: configurations.clone(), counting: Counting::ZERO }
+        Head { index, log_time, configurations: configurations.clone(), counting: StampFilter::ZERO }
     };
-    assert_eq!(restore(head(COUNT_MAX, COUNT_MAX), &[]), Ok(()));
-    for [index, time] in [[COUNT_MAX + 1, 0], [0, COUNT_MAX + 1]] {
+    assert_eq!(restore(head(SNAPSHOT_COUNTER_MAX, SNAPSHOT_COUNTER_MAX), &[]), Ok(()));
+    for [index, time] in [[SNAPSHOT_COUNTER_MAX + 1, 0], [0, SNAPSHOT_COUNTER_MAX + 1]] {
         assert_eq!(restore(head(index, time), &[]), Err(SnapshotError));
     }
     let part = |tag: u8, words: &[u64]| {

@@ -7,8 +7,8 @@
 //! empty lines                              up to a multiple of 512 bytes
 //! the SHA-256 of everything before         32 bytes
 //! ```
-//! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a file that is cut off or damaged
-//! anywhere is not taken for a backup.
+//! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a truncated or corrupt file is
+//! rejected.
 
 use crate::BackupFilter;
 use alloc::{
@@ -34,7 +34,7 @@ const BLOCK: u64 = 512;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Head {
     pub cluster: ClusterId,
-    /// The member whose snapshot it is.
+    /// The member that took the snapshot.
     pub member: NodeId,
     /// When the snapshot was copied, in UTC: `2026-12-22T13:40:06Z`.
     pub time: String,
@@ -106,14 +106,14 @@ impl Encoder {
     }
 }
 
-/// A time of day in UTC and whole seconds. Nanoseconds since 1970 in 64 bits always have one.
+/// Formats Unix nanoseconds as a UTC timestamp in whole seconds. Every `u64` is in range.
 pub fn utc(unix_ns: u64) -> String {
     let seconds = (unix_ns / 1_000_000_000).cast_signed();
     let time = OffsetDateTime::from_unix_timestamp(seconds).expect("within the year 2554");
     time.format(&Rfc3339).expect("its year has four digits")
 }
 
-/// Computes the end of a backup from everything before it.
+/// Computes the trailer of a backup: padding and checksum.
 #[derive(Clone, Default)]
 pub struct Checksum {
     hash: Sha256,

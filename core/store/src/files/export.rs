@@ -6,7 +6,7 @@
 //! {"key_hex":"ff00","lease":"70000","ttl_ns":10000000000,"value":"a"}
 //! {"keys":2}
 //! ```
-//! Keys are in order, and the last line tells that nothing is missing. Bytes that are not UTF-8 are written in
+//! Keys are in order, and the last line proves that the file is complete. Bytes that are not UTF-8 are written in
 //! hexadecimal.
 
 use crate::Pair;
@@ -31,7 +31,7 @@ pub fn first_line(cluster: ClusterId, revision: Revision, prefix: &[u8]) -> Stri
     format!("{}\n", Value::Object(head))
 }
 
-/// The line of a key. `ttl` is that of its lease.
+/// The line of a key. `ttl` is the TTL of the key's lease.
 pub fn line(pair: Pair<'_>, ttl: Option<Span>) -> String {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", pair.key);

@@ -1,9 +1,9 @@
-//! A claim to a lease, a lock, leadership, or a permit of a semaphore: from its first request until nothing is left.
+//! A claim to a lease, a lock, leadership or a semaphore permit, from the first request to the cleanup.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Report, Target,
     lease::LeaseKeeper,
-    requests::Turn,
+    requests::StepContext,
     waiter::{PERMITS_MAX, WaitError, Waiter},
 };
 use alloc::{string::String, vec::Vec};
@@ -15,7 +15,7 @@ pub struct ClaimOptions {
     pub target: Option<Target>,
     /// The lease's time to live. A client that disappears holds the claim at most this long.
     pub ttl: Span,
-    /// When to stop waiting for it.
+    /// The deadline for acquiring the claim.
     pub give_up: Time,
 }
 
@@ -25,7 +25,7 @@ pub struct Holding {
     pub lease: LeaseId,
     /// `None` if only a lease is claimed.
     pub fence: Option<Fence>,
-    /// The application must stop at this time, unless it gets a later one.
+    /// The application must stop at this time, unless a refresh extends it.
     pub until: Time,
 }
 
@@ -33,15 +33,15 @@ pub struct Holding {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum End {
     Released,
-    /// It was held, but was not refreshed in time, or its lease or key was deleted.
+    /// The claim was held, but was not refreshed in time, or its lease or key was deleted.
     Lost,
-    /// It was not obtained in time.
+    /// The claim was not acquired before its deadline.
     GivenUp,
-    /// It cannot be obtained.
+    /// The claim cannot be acquired.
     Failed(String),
 }
 
-/// A claim. It is obtained once: after [`Report::Ended`], make another one.
+/// A single-use claim: after [`Report::Ended`], create a new one.
 ///
 /// A claim that loses its lease while it waits gets another lease, and queues again at the end.
 #[derive(Clone, Debug)]
@@ -83,94 +83,94 @@ impl Claim {
         matches!(self.reported, Some(Report::Ended(_)))
     }
 
-    fn end(&mut self, turn: &mut Turn, end: End) {
+    fn end(&mut self, context: &mut StepContext, end: End) {
         if self.has_ended() {
             return;
         }
-        self.report(turn, Report::Ended(end));
+        self.report(context, Report::Ended(end));
         if let Some(waiter) = &mut self.waiter {
-            waiter.leave(turn);
+            waiter.leave(context);
         }
-        self.lease.revoke(turn.now);
+        self.lease.revoke(context.now);
     }
 
-    fn report(&mut self, turn: &mut Turn, report: Report) {
+    fn report(&mut self, context: &mut StepContext, report: Report) {
         if self.reported.as_ref() != Some(&report) {
             self.reported = Some(report.clone());
-            turn.report(report);
+            context.report(report);
         }
     }
 
-    fn process(&mut self, turn: &mut Turn, input: RecipeInput) {
+    fn process(&mut self, context: &mut StepContext, input: RecipeInput) {
         match (input, &mut self.waiter) {
             (RecipeInput::Outcome { request, outcome }, waiter) => {
-                let mut result = self.lease.complete(turn, request, &outcome).map_err(WaitError::Fatal);
+                let mut result = self.lease.complete(context, request, &outcome).map_err(WaitError::Fatal);
                 if let Some(waiter) = waiter {
-                    result = result.and_then(|()| waiter.complete(turn, request, &outcome));
+                    result = result.and_then(|()| waiter.complete(context, request, &outcome));
                 }
                 match result {
                     Ok(()) => {}
                     Err(WaitError::LeaseEnded) => self.lease.replace(),
-                    Err(WaitError::Fatal(why)) => self.end(turn, End::Failed(why)),
+                    Err(WaitError::Fatal(why)) => self.end(context, End::Failed(why)),
                 }
             }
             (RecipeInput::Events { watch, payload }, Some(waiter)) => waiter.deleted(watch, &payload),
             (RecipeInput::WatchEnded { watch }, Some(waiter)) => waiter.watch_ended(watch),
             (RecipeInput::Proclaim { value }, Some(waiter)) => waiter.set_value(value),
-            (RecipeInput::Release, _) => self.end(turn, End::Released),
+            (RecipeInput::Release, _) => self.end(context, End::Released),
             _ => {}
         }
     }
 
     /// Sends requests that are due, and reports changes.
-    fn advance(&mut self, turn: &mut Turn) {
+    fn advance(&mut self, context: &mut StepContext) {
         let lease = self.lease.lease();
         if let Some(waiter) = &mut self.waiter {
-            waiter.set_lease(turn, lease);
+            waiter.set_lease(context, lease);
         }
         let fence = self.waiter.as_ref().and_then(Waiter::fence).cloned();
-        let has_turn = self.waiter.is_none() || fence.is_some();
+        let is_holder = self.waiter.is_none() || fence.is_some();
         let until = self.lease.until();
-        let now_held = lease.filter(|_| has_turn && turn.now < until).map(|lease| Holding { lease, fence, until });
+        let now_held = lease.filter(|_| is_holder && context.now < until).map(|lease| Holding { lease, fence, until });
         match (self.holding(), now_held) {
             (Some(before), Some(now)) if (before.lease, &before.fence) != (now.lease, &now.fence) => {
-                self.end(turn, End::Lost);
+                self.end(context, End::Lost);
             }
-            (_, Some(holding)) if self.lease.unconfirmed_at() <= turn.now => {
-                self.report(turn, Report::Unconfirmed(holding))
+            (_, Some(holding)) if self.lease.unconfirmed_at() <= context.now => {
+                self.report(context, Report::Unconfirmed(holding))
             }
-            (_, Some(holding)) => self.report(turn, Report::Held(holding)),
-            (Some(_), None) => self.end(turn, End::Lost),
-            (None, None) if self.give_up <= turn.now => self.end(turn, End::GivenUp),
+            (_, Some(holding)) => self.report(context, Report::Held(holding)),
+            (Some(_), None) => self.end(context, End::Lost),
+            (None, None) if self.give_up <= context.now => self.end(context, End::GivenUp),
             (None, None) => {
                 if let Some(behind) = self.waiter.as_ref().and_then(Waiter::behind).cloned() {
-                    self.report(turn, Report::Waiting { behind });
+                    self.report(context, Report::Waiting { behind });
                 }
             }
         }
         if !self.has_ended()
             && let Some(waiter) = &mut self.waiter
         {
-            waiter.send_due(turn);
+            waiter.send_due(context);
         }
     }
 }
 
 impl Recipe for Claim {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
-        let turn = &mut Turn { now, out };
+        let context = &mut StepContext { now, out };
         // The application has stopped at that time, so a late answer must not revive the claim.
         if self.holding().is_some_and(|holding| holding.until <= now) {
-            self.end(turn, End::Lost);
+            self.end(context, End::Lost);
         }
-        self.process(turn, input);
+        self.process(context, input);
         if !self.has_ended() {
-            self.advance(turn);
+            self.advance(context);
         }
-        self.lease.send_due(turn);
-        if self.lease.is_over() && !self.is_finished {
+        self.lease.send_due(context);
+        if self.lease.is_finished() && !self.is_finished {
             self.is_finished = true;
-            turn.out.push(RecipeOutput::Finished);
+            context.out.push(RecipeOutput::Finished);
         }
     }
 

@@ -1,14 +1,14 @@
-//! A contender for a lock or an election whose lease somebody else keeps alive. This is what etcd's `Lock` and
-//! `Campaign` do for their clients, so it follows etcd where a [`Claim`](super::Claim) differs:
+//! A contender for a lock or an election whose lease the caller keeps alive. This is what etcd's `Lock` and `Campaign`
+//! do for their clients, so it follows etcd where a [`Claim`](super::Claim) differs:
 //!
 //! - Every older key below the name is ahead of it, even one without a lease.
 //! - A key that exists already gets the new value while it waits.
 //! - If its key is deleted, it has lost, and does not queue again.
-//! - Once it has won, its key is the business of the lease's owner.
+//! - Once it has won, the lease's owner is responsible for the key.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Target,
-    requests::Turn,
+    requests::StepContext,
     waiter::{WaitError, Waiter},
 };
 use crate::{Operation, Transaction, codec::encode_list};
@@ -16,24 +16,24 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::{
     LeaseId, Span, Time,
-    client::{Ask, OperationId, Outcome, WhyNotDone},
+    client::{ExecutionMode, OperationId, Outcome, WhyNotDone},
 };
 
-/// How long the deletion of the key may take. It is submitted once: a repetition could delete the key of a later call
-/// with the same lease.
+/// The timeout for deleting the key. The deletion is submitted once: a retry could delete the key of a later call with
+/// the same lease.
 const RELEASE_TIMEOUT: Span = Span::secs(600);
 
-/// It changes only with the outcome of a request, and with [`RecipeInput::Release`].
+/// The state of a contender. Changes only with the outcome of a request, and with [`RecipeInput::Release`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContenderState {
-    /// It has written nothing.
+    /// The contender has written nothing.
     Outside,
     /// Its key exists, or may exist.
     Queued,
     Won(Fence),
     /// Its key was deleted before it had won.
     Lost,
-    /// The last outcome was a refusal that a repetition would get too.
+    /// The last outcome was a refusal that is not retryable.
     Failed,
     Released,
 }
@@ -51,12 +51,7 @@ pub struct Contender {
 impl Contender {
     pub fn new(name: Bytes, value: Bytes, lease: LeaseId) -> Self {
         let target = Target::election(name, value);
-        Self {
-            key: target.key(lease),
-            waiter: Waiter::with_rules_of_etcd(target),
-            lease,
-            state: ContenderState::Outside,
-        }
+        Self { key: target.key(lease), waiter: Waiter::etcd_compatible(target), lease, state: ContenderState::Outside }
     }
 
     pub fn state(&self) -> &ContenderState {
@@ -67,9 +62,9 @@ impl Contender {
         matches!(self.state, ContenderState::Outside | ContenderState::Queued)
     }
 
-    fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> ContenderState {
+    fn complete(&mut self, context: &mut StepContext, request: OperationId, outcome: &Outcome) -> ContenderState {
         let before = self.waiter.own_key().cloned();
-        let result = self.waiter.complete(turn, request, outcome);
+        let result = self.waiter.complete(context, request, outcome);
         if before.is_some() && before.as_ref() != self.waiter.own_key() {
             return ContenderState::Lost;
         }
@@ -83,7 +78,7 @@ impl Contender {
         }
     }
 
-    fn release(&mut self, turn: &mut Turn) {
+    fn release(&mut self, context: &mut StepContext) {
         if self.state != ContenderState::Lost && self.waiter.may_have_key() {
             let mut transaction = Transaction::default();
             if let Some(fence) = self.waiter.own_key() {
@@ -91,30 +86,30 @@ impl Contender {
             }
             let payload = encode_list(&[transaction.then(Operation::delete(&self.key)).operation()]).into();
             // The waiter's requests have odd numbers.
-            let (request, deadline) = (OperationId(0), turn.now + RELEASE_TIMEOUT);
-            turn.out.push(RecipeOutput::Submit { request, ask: Ask::Write, payload, deadline });
+            let (request, deadline) = (OperationId(0), context.now + RELEASE_TIMEOUT);
+            context.out.push(RecipeOutput::Submit { request, execution_mode: ExecutionMode::Write, payload, deadline });
         }
-        self.waiter.leave(turn);
+        self.waiter.leave(context);
         self.state = ContenderState::Released;
-        turn.out.push(RecipeOutput::Finished);
+        context.out.push(RecipeOutput::Finished);
     }
 }
 
 impl Recipe for Contender {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
-        let turn = &mut Turn { now, out };
+        let context = &mut StepContext { now, out };
         match input {
-            RecipeInput::Release if self.state != ContenderState::Released => self.release(turn),
+            RecipeInput::Release if self.state != ContenderState::Released => self.release(context),
             _ if !self.is_waiting() => {}
-            RecipeInput::Outcome { request, outcome } => self.state = self.complete(turn, request, &outcome),
+            RecipeInput::Outcome { request, outcome } => self.state = self.complete(context, request, &outcome),
             RecipeInput::Events { watch, payload } => self.waiter.deleted(watch, &payload),
             RecipeInput::WatchEnded { watch } => self.waiter.watch_ended(watch),
             RecipeInput::Proclaim { value } => self.waiter.set_value(value),
             RecipeInput::Wake | RecipeInput::Release => {}
         }
         if self.is_waiting() {
-            self.waiter.set_lease(turn, Some(self.lease));
-            self.waiter.send_due(turn);
+            self.waiter.set_lease(context, Some(self.lease));
+            self.waiter.send_due(context);
         }
     }
 

@@ -3,15 +3,15 @@
 //! The client chooses the id. So when the outcome of the grant is unknown, a refresh of that id tells whether the lease
 //! exists. Each id is granted only once: if the lease does not exist, the next grant has another id. So an id always
 //! means the same lease, and a refresh that finds it proves that the lease and its keys have not ended in between. A
-//! grant that is executed after it was given up leaves a lease without keys, which ends by itself.
+//! grant that is executed after it was given up leaves a lease without keys, which expires.
 
-use super::requests::{Answer, Requests, Turn, unexpected};
+use super::requests::{Answer, Requests, StepContext, unexpected};
 use crate::{ExecutionError, List, Operation, codec::encode_list};
 use alloc::string::{String, ToString};
 use bytes::Bytes;
 use iosdb_core::{
     LeaseId, Span, Time,
-    client::{Ask, OperationId, Outcome},
+    client::{ExecutionMode, OperationId, Outcome},
 };
 use rand_chacha::{
     ChaCha8Rng,
@@ -23,30 +23,30 @@ use rand_chacha::{
 pub(super) struct LeaseKeeper {
     ttl: Span,
     lease: LeaseId,
-    stage: Stage,
+    stage: LeaseStage,
     requests: Requests,
     /// The lease is held until this time. Zero before it is known to exist.
     until: Time,
     /// When the first refresh after the last acknowledged one was sent.
-    unanswered: Option<Time>,
+    unacknowledged_since: Option<Time>,
     rng: ChaCha8Rng,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum LeaseStage {
     Grant,
     Refresh,
-    /// Revoke it, but give up at this time: by then the lease has ended by itself.
+    /// Revoke the lease, with this deadline. By then the lease has expired anyway.
     Revoke(Time),
-    Over,
+    Finished,
 }
 
 impl LeaseKeeper {
     pub fn new(ttl: Span, seed: u64) -> Self {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let lease = draw(&mut rng);
+        let lease = random_lease_id(&mut rng);
         let requests = Requests::new(0);
-        Self { ttl, lease, stage: Stage::Grant, requests, until: Time::ZERO, unanswered: None, rng }
+        Self { ttl, lease, stage: LeaseStage::Grant, requests, until: Time::ZERO, unacknowledged_since: None, rng }
     }
 
     /// The lease, once it is known to exist.
@@ -60,77 +60,84 @@ impl LeaseKeeper {
 
     /// When the lease counts as unconfirmed unless an answer arrives.
     pub fn unconfirmed_at(&self) -> Time {
-        self.unanswered.map_or(Time::NEVER, |sent| sent + self.third())
+        self.unacknowledged_since.map_or(Time::NEVER, |sent| sent + self.refresh_interval())
     }
 
-    pub fn is_over(&self) -> bool {
-        self.stage == Stage::Over
+    pub fn is_finished(&self) -> bool {
+        self.stage == LeaseStage::Finished
     }
 
     /// When [`LeaseKeeper::send_due`] has something to do, unless it waits for an outcome.
     pub fn deadline(&self) -> Option<Time> {
-        self.requests.free_at().filter(|_| !self.is_over())
+        self.requests.ready_at().filter(|_| !self.is_finished())
     }
 
     /// Requests a lease with another id, because this one has ended.
     pub fn replace(&mut self) {
-        self.lease = draw(&mut self.rng);
-        self.stage = Stage::Grant;
+        self.lease = random_lease_id(&mut self.rng);
+        self.stage = LeaseStage::Grant;
         self.until = Time::ZERO;
-        self.unanswered = None;
+        self.unacknowledged_since = None;
         self.requests.forget();
     }
 
     /// Ends the lease and, with it, its keys.
     pub fn revoke(&mut self, now: Time) {
-        if self.stage != Stage::Grant {
+        if self.stage != LeaseStage::Grant {
             self.requests.forget();
         } else if !self.requests.is_pending() {
-            self.stage = Stage::Over;
+            self.stage = LeaseStage::Finished;
             return;
         }
         // Waits for the outcome of a pending grant: if it were executed after the revocation, a lease would remain.
-        self.stage = Stage::Revoke(now + self.ttl);
+        self.stage = LeaseStage::Revoke(now + self.ttl);
     }
 
     /// Sends the next request if it is due.
-    pub fn send_due(&mut self, turn: &mut Turn) {
-        if !self.requests.is_free(turn.now) {
+    pub fn send_due(&mut self, context: &mut StepContext) {
+        if !self.requests.is_ready(context.now) {
             return;
         }
         let (lease, ttl) = (self.lease, self.ttl);
         let leases = encode_list(&[lease]);
         let (operation, timeout) = match self.stage {
-            Stage::Grant => (Operation::Grant { lease, ttl }, self.third()),
-            Stage::Refresh => {
-                self.unanswered.get_or_insert(turn.now);
-                (Operation::Refresh { leases: List::new(&leases) }, self.third())
+            LeaseStage::Grant => (Operation::Grant { lease, ttl }, self.refresh_interval()),
+            LeaseStage::Refresh => {
+                self.unacknowledged_since.get_or_insert(context.now);
+                (Operation::Refresh { leases: List::new(&leases) }, self.refresh_interval())
             }
-            Stage::Revoke(until) if turn.now < until => (Operation::Revoke { lease }, until.since(turn.now)),
-            Stage::Revoke(_) | Stage::Over => return self.stage = Stage::Over,
+            LeaseStage::Revoke(until) if context.now < until => (Operation::Revoke { lease }, until.since(context.now)),
+            LeaseStage::Revoke(_) | LeaseStage::Finished => return self.stage = LeaseStage::Finished,
         };
-        self.requests.submit(turn, Ask::Write, Bytes::from(encode_list(&[operation])), timeout);
+        self.requests.submit(context, ExecutionMode::Write, Bytes::from(encode_list(&[operation])), timeout);
     }
 
     /// Processes an outcome, if it is that of the pending request. An error means that no lease can be obtained.
-    pub fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> Result<(), String> {
-        let Some((sent, answer)) = self.requests.complete(turn, request, outcome) else { return Ok(()) };
+    pub fn complete(
+        &mut self,
+        context: &mut StepContext,
+        request: OperationId,
+        outcome: &Outcome,
+    ) -> Result<(), String> {
+        let Some((sent, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         match (self.stage, answer) {
-            (Stage::Revoke(_), Answer::Done(_, crate::OperationReply::Granted { .. }) | Answer::Failed { .. }) => {}
-            // It is revoked, has ended before, or cannot be revoked and ends by itself.
-            (Stage::Revoke(_) | Stage::Over, _) => self.stage = Stage::Over,
-            (Stage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => self.confirm(sent, ttl),
-            (Stage::Grant, Answer::Refused(ExecutionError::LeaseExists(_))) => self.replace(),
-            (Stage::Grant, Answer::Failed { unknown, .. }) => {
+            (LeaseStage::Revoke(_), Answer::Done(_, crate::OperationReply::Granted { .. }) | Answer::Failed { .. }) => {
+            }
+            // The lease is revoked, has already expired, or cannot be revoked and will expire.
+            (LeaseStage::Revoke(_) | LeaseStage::Finished, _) => self.stage = LeaseStage::Finished,
+            (LeaseStage::Grant, Answer::Done(_, crate::OperationReply::Granted { ttl, .. })) => self.confirm(sent, ttl),
+            (LeaseStage::Grant, Answer::Refused(ExecutionError::LeaseExists(_))) => self.replace(),
+            (LeaseStage::Grant, Answer::Failed { unknown, .. }) => {
                 if unknown {
-                    self.stage = Stage::Refresh;
+                    self.stage = LeaseStage::Refresh;
                 }
             }
-            (Stage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next() {
+            (LeaseStage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
+            {
                 Some(ttl) if ttl > Span::ZERO => self.confirm(sent, ttl),
                 _ => self.replace(),
             },
-            (Stage::Refresh, Answer::Failed { .. }) => {}
+            (LeaseStage::Refresh, Answer::Failed { .. }) => {}
             (_, Answer::Refused(error)) => return Err(error.to_string()),
             (_, Answer::Fatal(why)) => return Err(why),
             (_, Answer::Done(..)) => return Err(unexpected()),
@@ -138,21 +145,21 @@ impl LeaseKeeper {
         Ok(())
     }
 
-    /// The lease existed after this time.
+    /// Records that the lease existed after `sent`.
     fn confirm(&mut self, sent: Time, ttl: Span) {
         self.ttl = ttl;
-        self.stage = Stage::Refresh;
+        self.stage = LeaseStage::Refresh;
         self.until = sent + Span(ttl.0 / 100).times(99);
-        self.unanswered = None;
-        self.requests.wait_until(sent + self.third());
+        self.unacknowledged_since = None;
+        self.requests.wait_until(sent + self.refresh_interval());
     }
 
-    fn third(&self) -> Span {
+    fn refresh_interval(&self) -> Span {
         Span(self.ttl.0 / 3)
     }
 }
 
-/// A random id in the range of etcd's, which has signed numbers.
-fn draw(rng: &mut ChaCha8Rng) -> LeaseId {
+/// A random positive id that fits etcd's signed 64 bits.
+fn random_lease_id(rng: &mut ChaCha8Rng) -> LeaseId {
     LeaseId((rng.next_u64() >> 1).max(1))
 }

@@ -1,4 +1,4 @@
-//! Recipes: leases that are kept, locks, leader election and semaphores, as state machines over the store's requests.
+//! Recipes: lease keep-alive, locks, leader election and semaphores, as state machines over the store's requests.
 //!
 //! A recipe processes one [`RecipeInput`] at a time and returns [`RecipeOutput`]s, like a
 //! [`Client`](iosdb_core::client::Client). It has no clock, no connection and no session: a driver submits its requests
@@ -6,7 +6,7 @@
 //! the same code.
 //!
 //! - [`Claim`] obtains and keeps a lease. With a [`Target`] it also takes part in a lock, an election or a semaphore.
-//! - [`Contender`] takes part in a lock or an election with a lease that somebody else keeps, as etcd does.
+//! - [`Contender`] takes part in a lock or an election with a lease that the caller keeps alive, as etcd does.
 //! - [`Observer`] reports the leader of an election, and its changes.
 //!
 //! A queue needs no recipe: [`Operation::PutSequential`] appends an item, and [`Operation::Delete`] of the prefix with
@@ -35,7 +35,7 @@ use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Time,
-    client::{Ask, OperationId, Outcome, WatchId},
+    client::{ExecutionMode, OperationId, Outcome, WatchId},
     message::Refusal,
 };
 
@@ -59,13 +59,13 @@ pub enum RecipeInput {
     Outcome { request: OperationId, outcome: Outcome },
     /// Changes arrived, as a list of [`crate::Event`]. An empty list changes nothing.
     Events { watch: WatchId, payload: Bytes },
-    /// A watch could not go on, for example because its next revision is compacted.
+    /// A watch was cancelled, for example because its next revision is compacted.
     WatchEnded { watch: WatchId },
     /// The time named by [`Recipe::deadline`] has come.
     Wake,
     /// Replace the value of a leader's key. While the claim is not held, this changes the value with which it begins.
     Proclaim { value: Bytes },
-    /// End it, at any moment, and leave nothing behind.
+    /// End the recipe and clean up. Allowed at any time.
     Release,
 }
 
@@ -74,9 +74,9 @@ pub enum RecipeInput {
 pub enum RecipeOutput {
     /// Execute a request of the store. One [`RecipeInput::Outcome`] must follow, by `deadline` at the latest.
     Submit {
-        /// The recipe's own number for it.
+        /// The recipe's id for the request.
         request: OperationId,
-        ask: Ask,
+        execution_mode: ExecutionMode,
         payload: Bytes,
         deadline: Time,
     },
@@ -92,7 +92,7 @@ pub enum RecipeOutput {
     },
     /// An event for the application.
     Report(Report),
-    /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves a lease that ends by itself.
+    /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves a lease that expires.
     Finished,
 }
 
@@ -101,19 +101,19 @@ pub enum RecipeOutput {
 pub enum Report {
     /// Other claims are ahead in the queue. `behind` is the key just ahead of this one.
     Waiting { behind: Bytes },
-    /// It is held until this time. Repeated with each refresh.
+    /// The claim is held until this time. Repeated with each refresh.
     Held(Holding),
-    /// It is still held, but a refresh was not answered for a third of the time to live.
+    /// The claim is still held, but a refresh was not answered for a third of the time to live.
     Unconfirmed(Holding),
-    /// A request has failed and is repeated.
+    /// A request has failed and is retried.
     Repeating { why: String },
     /// The value in the claim's key was replaced, at this revision.
     Proclaimed { revision: Revision },
-    /// The new value was refused, and the claim goes on with the value before.
+    /// The new value was refused, and the claim keeps the previous value.
     NotProclaimed { why: Refusal },
     /// The leader of an observed election, or `None` if there is none.
     Leader(Option<Leader>),
-    /// It is not held any more, or never was.
+    /// The claim is no longer held, or never was.
     Ended(End),
 }
 

@@ -5,7 +5,7 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
-    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, Turn, Watcher, unexpected},
+    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, StepContext, Watcher, unexpected},
     waiter::name_in_use,
 };
 use crate::{By, Keys, Operation, Order, Pair, Range, Watch, codec::encode_list};
@@ -48,11 +48,11 @@ pub struct Observer {
     watcher: Watcher,
     /// The last report. `None` before the first one, `Some(None)` if there was no leader.
     reported: Option<Option<Leader>>,
-    stage: Stage,
+    stage: ObserverStage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum ObserverStage {
     Read,
     Watch,
     Ended,
@@ -67,7 +67,7 @@ impl Observer {
             requests,
             watcher,
             reported: None,
-            stage: Stage::Read,
+            stage: ObserverStage::Read,
         }
     }
 
@@ -76,15 +76,15 @@ impl Observer {
         Self { accepts_any_key: true, ..Self::new(name) }
     }
 
-    fn end(&mut self, turn: &mut Turn, end: End) {
-        turn.report(Report::Ended(end));
-        self.watcher.close(turn);
-        self.stage = Stage::Ended;
-        turn.out.push(RecipeOutput::Finished);
+    fn end(&mut self, context: &mut StepContext, end: End) {
+        context.report(Report::Ended(end));
+        self.watcher.close(context);
+        self.stage = ObserverStage::Ended;
+        context.out.push(RecipeOutput::Finished);
     }
 
     /// Processes the answer to a read.
-    fn complete(&mut self, turn: &mut Turn, answer: Answer<'_>) {
+    fn complete(&mut self, context: &mut StepContext, answer: Answer<'_>) {
         let failure = match answer {
             Answer::Failed { .. } => return,
             Answer::Done(revision, crate::OperationReply::Found(found)) => {
@@ -92,7 +92,7 @@ impl Observer {
                 let leader =
                     |pair| if self.accepts_any_key { Ok(Leader::unchecked(&pair)) } else { Leader::of(name, &pair) };
                 match found.first().map(leader).transpose() {
-                    Ok(leader) => return self.read(turn, leader, revision.next()),
+                    Ok(leader) => return self.read(context, leader, revision.next()),
                     Err(why) => why,
                 }
             }
@@ -100,53 +100,53 @@ impl Observer {
             Answer::Refused(error) => error.to_string(),
             Answer::Fatal(why) => why,
         };
-        self.end(turn, End::Failed(failure));
+        self.end(context, End::Failed(failure));
     }
 
-    fn read(&mut self, turn: &mut Turn, leader: Option<Leader>, next: Revision) {
-        self.stage = Stage::Watch;
+    fn read(&mut self, context: &mut StepContext, leader: Option<Leader>, next: Revision) {
+        self.stage = ObserverStage::Watch;
         let mut end = Vec::new();
         let watch = match &leader {
             Some(leader) => Watch::new(Keys::One(&leader.fence.key)),
             None => Watch { no_deletes: true, ..Watch::new(Keys::with_prefix(&self.prefix, b"", &mut end)) },
         };
-        self.watcher.open(turn, watch, next);
+        self.watcher.open(context, watch, next);
         if self.reported.as_ref() != Some(&leader) {
             self.reported = Some(leader.clone());
-            turn.report(Report::Leader(leader));
+            context.report(Report::Leader(leader));
         }
     }
 }
 
 impl Recipe for Observer {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
-        let turn = &mut Turn { now, out };
-        if self.stage == Stage::Ended {
+        let context = &mut StepContext { now, out };
+        if self.stage == ObserverStage::Ended {
             return;
         }
         match input {
             RecipeInput::Outcome { request, outcome } => {
-                if let Some((_, answer)) = self.requests.complete(turn, request, &outcome) {
-                    self.complete(turn, answer);
+                if let Some((_, answer)) = self.requests.complete(context, request, &outcome) {
+                    self.complete(context, answer);
                 }
             }
             RecipeInput::Events { watch, payload } if self.watcher.is_open(watch) && !payload.is_empty() => {
-                self.stage = Stage::Read;
+                self.stage = ObserverStage::Read;
             }
-            RecipeInput::WatchEnded { watch } if self.watcher.ended(watch) => self.stage = Stage::Read,
-            RecipeInput::Release => self.end(turn, End::Released),
+            RecipeInput::WatchEnded { watch } if self.watcher.ended(watch) => self.stage = ObserverStage::Read,
+            RecipeInput::Release => self.end(context, End::Released),
             _ => {}
         }
-        if self.stage == Stage::Read && self.requests.is_free(now) {
+        if self.stage == ObserverStage::Read && self.requests.is_ready(now) {
             let mut end = Vec::new();
             let keys = Keys::with_prefix(&self.prefix, b"", &mut end);
             let order = Order { by: By::Created, descending: false };
             let first = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
-            self.requests.submit(turn, READ, Bytes::from(encode_list(&[first])), ATTEMPT_TIMEOUT);
+            self.requests.submit(context, READ, Bytes::from(encode_list(&[first])), ATTEMPT_TIMEOUT);
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.requests.free_at().filter(|_| self.stage == Stage::Read)
+        self.requests.ready_at().filter(|_| self.stage == ObserverStage::Read)
     }
 }

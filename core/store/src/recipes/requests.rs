@@ -9,29 +9,29 @@ use alloc::{
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
-    client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
+    client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::ReadMode,
 };
 
-/// The shortest time between two attempts. It matters for failures that come at once, such as a full queue. Most others
-/// come at the deadline of an attempt, when the client has already waited between its own attempts.
-const PAUSE: Span = Span::millis(20);
-/// How long one attempt may take.
+/// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
+/// are timeouts, before which the client has already backed off.
+const RETRY_DELAY: Span = Span::millis(20);
+/// The timeout of one attempt.
 pub(super) const ATTEMPT_TIMEOUT: Span = Span::secs(5);
 
 /// The context of one step.
-pub(super) struct Turn<'a> {
+pub(super) struct StepContext<'a> {
     pub now: Time,
     pub out: &'a mut Vec<RecipeOutput>,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     pub fn report(&mut self, report: Report) {
         self.out.push(RecipeOutput::Report(report));
     }
 }
 
-/// A sequence of requests. The next one is sent when the one before has its outcome.
+/// A sequence of requests. The next one is sent when the previous one has completed.
 #[derive(Clone, Debug)]
 pub(super) struct Requests {
     last: OperationId,
@@ -48,12 +48,12 @@ impl Requests {
     }
 
     /// When the next request may be sent, unless that depends on an outcome.
-    pub fn free_at(&self) -> Option<Time> {
+    pub fn ready_at(&self) -> Option<Time> {
         self.pending.is_none().then_some(self.next)
     }
 
-    pub fn is_free(&self, now: Time) -> bool {
-        self.free_at().is_some_and(|free| free <= now)
+    pub fn is_ready(&self, now: Time) -> bool {
+        self.ready_at().is_some_and(|free| free <= now)
     }
 
     pub fn is_pending(&self) -> bool {
@@ -72,17 +72,17 @@ impl Requests {
     }
 
     /// Sends a request. This attempt ends after `timeout`, but at most [`ATTEMPT_TIMEOUT`].
-    pub fn submit(&mut self, turn: &mut Turn, ask: Ask, payload: Bytes, timeout: Span) {
+    pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) {
         self.last.0 += 2;
-        self.pending = Some(turn.now);
-        let deadline = turn.now + timeout.min(ATTEMPT_TIMEOUT);
-        turn.out.push(RecipeOutput::Submit { request: self.last, ask, payload, deadline });
+        self.pending = Some(context.now);
+        let deadline = context.now + timeout.min(ATTEMPT_TIMEOUT);
+        context.out.push(RecipeOutput::Submit { request: self.last, execution_mode, payload, deadline });
     }
 
     /// Ends the pending request if this is its number. Returns when it was sent, and the answer.
     pub fn complete<'a>(
         &mut self,
-        turn: &mut Turn,
+        context: &mut StepContext,
         request: OperationId,
         outcome: &'a Outcome,
     ) -> Option<(Time, Answer<'a>)> {
@@ -90,8 +90,8 @@ impl Requests {
         let answer = Answer::of(outcome);
         self.next = Time::ZERO;
         if let Answer::Failed { why, .. } = &answer {
-            self.next = sent + PAUSE;
-            turn.report(Report::Repeating { why: why.clone() });
+            self.next = sent + RETRY_DELAY;
+            context.report(Report::Repeating { why: why.clone() });
         }
         Some((sent, answer))
     }
@@ -111,16 +111,16 @@ impl Default for Watcher {
 }
 
 impl Watcher {
-    pub fn open(&mut self, turn: &mut Turn, watch: Watch<'_>, from: Revision) {
-        self.close(turn);
+    pub fn open(&mut self, context: &mut StepContext, watch: Watch<'_>, from: Revision) {
+        self.close(context);
         self.last.0 += 1;
         self.is_open = true;
-        turn.out.push(RecipeOutput::Watch { watch: self.last, payload: watch.to_bytes(), from });
+        context.out.push(RecipeOutput::Watch { watch: self.last, payload: watch.to_bytes(), from });
     }
 
-    pub fn close(&mut self, turn: &mut Turn) {
+    pub fn close(&mut self, context: &mut StepContext) {
         if core::mem::take(&mut self.is_open) {
-            turn.out.push(RecipeOutput::EndWatch { watch: self.last });
+            context.out.push(RecipeOutput::EndWatch { watch: self.last });
         }
     }
 
@@ -137,7 +137,7 @@ impl Watcher {
 }
 
 /// A linearizable read.
-pub(super) const READ: Ask = Ask::Read(ReadMode::Leader);
+pub(super) const READ: ExecutionMode = ExecutionMode::Read(ReadMode::Leader);
 
 /// What an outcome means to a recipe.
 #[derive(Debug)]
@@ -145,12 +145,12 @@ pub(super) enum Answer<'a> {
     Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
     Refused(ExecutionError),
-    /// The request can be repeated. Unless the outcome is `unknown`, it did not take effect.
+    /// The request can be retried. Unless the outcome is `unknown`, it did not take effect.
     Failed {
         unknown: bool,
         why: String,
     },
-    /// A repetition would fail too.
+    /// A retry would fail too.
     Fatal(String),
 }
 
@@ -160,7 +160,7 @@ impl<'a> Answer<'a> {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
                 Ok(Reply::Refused(error)) => Answer::Refused(error),
-                // The results are lost. A repetition finds the state that the request has left.
+                // The results are lost. A retry finds the state that the request has left.
                 Ok(Reply::Brief(brief)) => Answer::Failed { unknown: brief != Brief::Refused, why: brief.to_string() },
                 _ => Answer::Fatal(unexpected()),
             },

@@ -16,7 +16,7 @@ use iosdb_core::{
 const TTL: Span = Span::secs(9);
 
 /// A store, its clients, and the script so far. Requests are executed only when the test says so.
-struct Rig {
+struct Harness {
     store: Store,
     index: u64,
     now: Time,
@@ -26,7 +26,7 @@ struct Rig {
 
 struct Client {
     recipe: Box<dyn Recipe>,
-    requests: Vec<(OperationId, Ask, Bytes)>,
+    requests: Vec<(OperationId, ExecutionMode, Bytes)>,
     watch: Option<(WatchId, Bytes, Revision)>,
 }
 
@@ -34,7 +34,7 @@ fn claim(target: Option<Target>, seed: u64) -> Claim {
     Claim::new(ClaimOptions { target, ttl: TTL, give_up: Time::ZERO + Span::secs(60) }, seed)
 }
 
-impl Rig {
+impl Harness {
     fn new() -> Self {
         Self { store: Store::default(), index: 0, now: Time::ZERO, clients: Vec::new(), script: String::new() }
     }
@@ -53,7 +53,9 @@ impl Rig {
             self.script += &format!("  {}\n", text(&output));
             let client = &mut self.clients[client];
             match output {
-                RecipeOutput::Submit { request, ask, payload, .. } => client.requests.push((request, ask, payload)),
+                RecipeOutput::Submit { request, execution_mode, payload, .. } => {
+                    client.requests.push((request, execution_mode, payload))
+                }
                 RecipeOutput::Watch { watch, payload, from } => client.watch = Some((watch, payload, from)),
                 RecipeOutput::EndWatch { watch } => {
                     assert_eq!(client.watch.take().expect("a watch is open").0, watch);
@@ -75,7 +77,7 @@ impl Rig {
         Bytes::from(reply)
     }
 
-    /// Somebody else changes the store.
+    /// Another client changes the store.
     fn change(&mut self, operation: Operation<'_>) -> &mut Self {
         self.execute(&encode(&[operation]).unwrap());
         self
@@ -83,10 +85,10 @@ impl Rig {
 
     /// The first request of a client is executed and answered.
     fn answer(&mut self, client: usize) -> &mut Self {
-        let (request, ask, payload) = self.clients[client].requests.remove(0);
-        let reply = match ask {
-            Ask::Write => self.execute(&payload),
-            Ask::Read(_) => {
+        let (request, execution_mode, payload) = self.clients[client].requests.remove(0);
+        let reply = match execution_mode {
+            ExecutionMode::Write => self.execute(&payload),
+            ExecutionMode::Read(_) => {
                 let mut reply = Vec::new();
                 self.store.query(&payload, &mut reply);
                 Bytes::from(reply)
@@ -96,7 +98,7 @@ impl Rig {
         self.input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// The first request of a client is executed, but its answer is lost. The repetition gets the brief form of it.
+    /// The first request of a client is executed, but its answer is lost. The retry gets the brief form of it.
     fn answer_briefly(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());
@@ -180,9 +182,9 @@ fn name(client: usize) -> char {
 
 fn text(output: &RecipeOutput) -> String {
     match output {
-        RecipeOutput::Submit { ask, payload, deadline, .. } => {
+        RecipeOutput::Submit { execution_mode, payload, deadline, .. } => {
             let operation = List::<Operation<'_>>::new(payload).items().next().unwrap();
-            format!("{ask:?} until {deadline}: {}", request(&operation))
+            format!("{execution_mode:?} until {deadline}: {}", request(&operation))
         }
         RecipeOutput::Watch { payload, from, .. } => {
             let watch = Watch::from_bytes(payload).unwrap();
@@ -237,9 +239,9 @@ fn request(operation: &Operation<'_>) -> String {
 }
 
 #[test]
-fn a_free_lock_takes_two_requests_and_its_release_one() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0).check(expect![[r#"
+fn uncontended_lock_takes_two_requests_and_release_one() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -248,8 +250,8 @@ fn a_free_lock_takes_two_requests_and_its_release_one() {
           watch lock/3384a675465206d8 from 3
           held until 8910ms with token 2
     "#]]);
-    assert_eq!(rig.keys(), ["lock/3384a675465206d8"], "the lease in lower-case hexadecimal, as in etcd");
-    rig.release(0).settle(0).check(expect![[r#"
+    assert_eq!(harness.keys(), ["lock/3384a675465206d8"], "the lease in lower-case hexadecimal, as in etcd");
+    harness.release(0).settle(0).check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -257,18 +259,18 @@ fn a_free_lock_takes_two_requests_and_its_release_one() {
         > a gets an answer
           finished
     "#]]);
-    assert!(rig.store.is_empty() && rig.store.next_expiry().is_none());
+    assert!(harness.store.is_empty() && harness.store.next_expiry().is_none());
 }
 
 #[test]
-fn a_waiter_watches_its_predecessor_and_reads_the_queue_again_when_that_is_gone() {
-    let mut rig = Rig::new();
+fn waiter_watches_predecessor_and_rereads_queue_after_deletion() {
+    let mut harness = Harness::new();
     for seed in 1..=3 {
-        rig.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
+        harness.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
     }
-    rig.clear();
+    harness.clear();
     // The second participant gives up. The third does not mistake that for its own turn.
-    rig.release(1).settle(1).events(2).settle(2).check(expect![[r#"
+    harness.release(1).settle(1).events(2).settle(2).check(expect![[r#"
         > b releases
           Ended(Released)
           end the watch
@@ -282,7 +284,7 @@ fn a_waiter_watches_its_predecessor_and_reads_the_queue_again_when_that_is_gone(
           watch lock/3384a675465206d8 from 6
           Waiting { behind: b"lock/3384a675465206d8" }
     "#]]);
-    rig.release(0).settle(0).events(2).settle(2).check(expect![[r#"
+    harness.release(0).settle(0).events(2).settle(2).check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -299,10 +301,10 @@ fn a_waiter_watches_its_predecessor_and_reads_the_queue_again_when_that_is_gone(
 }
 
 #[test]
-fn a_lease_is_unconfirmed_after_a_third_without_an_answer_and_lost_at_the_stated_time() {
-    let mut rig = Rig::new();
-    rig.start(claim(None, 1)).settle(0).clear();
-    rig.wake(0).answer(0).wake(0).wake(0).lose(0, false).wake(0).settle(0).check(expect![[r#"
+fn lease_is_unconfirmed_after_a_third_of_ttl_and_lost_at_expiry() {
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).settle(0).clear();
+    harness.wake(0).answer(0).wake(0).wake(0).lose(0, false).wake(0).settle(0).check(expect![[r#"
         > a wakes at 3s
           Write until 6s: refresh
         > a gets an answer
@@ -324,9 +326,9 @@ fn a_lease_is_unconfirmed_after_a_third_without_an_answer_and_lost_at_the_stated
 }
 
 #[test]
-fn after_an_unknown_grant_a_refresh_tells_whether_the_lease_exists() {
-    let mut rig = Rig::new();
-    rig.start(claim(None, 1)).lose(0, true).wake(0).settle(0).check(expect![[r#"
+fn refresh_resolves_unknown_grant() {
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).lose(0, true).wake(0).settle(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
@@ -336,8 +338,8 @@ fn after_an_unknown_grant_a_refresh_tells_whether_the_lease_exists() {
         > a gets an answer
           held until 8930ms
     "#]]);
-    let mut rig = Rig::new();
-    rig.start(claim(None, 1)).lose(0, false).wake(0).settle(0).check(expect![[r#"
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).lose(0, false).wake(0).settle(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets no answer
@@ -351,8 +353,8 @@ fn after_an_unknown_grant_a_refresh_tells_whether_the_lease_exists() {
     "#]]);
     // A claim that is released before the outcome of its grant waits for it, because the grant might be executed after
     // the revocation.
-    let mut rig = Rig::new();
-    rig.start(claim(None, 1)).release(0).lose(0, true).wake(0).settle(0).check(expect![[r#"
+    let mut harness = Harness::new();
+    harness.start(claim(None, 1)).release(0).lose(0, true).wake(0).settle(0).check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a releases
@@ -364,15 +366,15 @@ fn after_an_unknown_grant_a_refresh_tells_whether_the_lease_exists() {
         > a gets an answer
           finished
     "#]]);
-    assert_eq!(rig.store.next_expiry(), None);
+    assert_eq!(harness.store.next_expiry(), None);
 }
 
 #[test]
-fn a_key_without_a_lease_is_an_error_that_names_it() {
-    let mut rig = Rig::new();
-    rig.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).settle(0);
-    assert_eq!(rig.keys(), ["lock/forgotten"]);
-    rig.check(expect![[r#"
+fn key_without_lease_is_reported_as_error() {
+    let mut harness = Harness::new();
+    harness.change(Operation::put(b"lock/forgotten", b"")).start(claim(Some(Target::lock("lock")), 1)).settle(0);
+    assert_eq!(harness.keys(), ["lock/forgotten"]);
+    harness.check(expect![[r#"
         > a starts
           Write until 3s: grant 9s
         > a gets an answer
@@ -386,11 +388,11 @@ fn a_key_without_a_lease_is_an_error_that_names_it() {
 }
 
 #[test]
-fn a_holder_whose_key_is_deleted_has_lost() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0).clear();
-    let key = rig.store.iter().next().unwrap().key.to_vec();
-    rig.change(Operation::delete(&key)).events(0).settle(0).check(expect![[r#"
+fn holder_loses_lock_when_its_key_is_deleted() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0).clear();
+    let key = harness.store.iter().next().unwrap().key.to_vec();
+    harness.change(Operation::delete(&key)).events(0).settle(0).check(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 2 of lock/..lock0
         > a gets an answer
@@ -403,14 +405,14 @@ fn a_holder_whose_key_is_deleted_has_lost() {
 }
 
 #[test]
-fn a_waiter_whose_lease_has_ended_queues_again() {
-    let mut rig = Rig::new();
+fn waiter_requeues_after_lease_expiry() {
+    let mut harness = Harness::new();
     for seed in 1..=2 {
-        rig.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
+        harness.start(claim(Some(Target::lock("lock")), seed)).settle(seed as usize - 1);
     }
-    let lease = rig.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
-    rig.change(Operation::Revoke { lease }).clear();
-    rig.wake(1).settle(1).check(expect![[r#"
+    let lease = harness.store.iter().max_by_key(|pair| pair.metadata.created).unwrap().metadata.lease;
+    harness.change(Operation::Revoke { lease }).clear();
+    harness.wake(1).settle(1).check(expect![[r#"
         > b wakes at 3s
           Write until 6s: refresh
         > b gets an answer
@@ -424,12 +426,12 @@ fn a_waiter_whose_lease_has_ended_queues_again() {
 }
 
 #[test]
-fn waiting_ends_at_the_time_limit_and_leaves_no_key() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0);
+fn wait_times_out_and_leaves_no_key() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0);
     let options = ClaimOptions { target: Some(Target::lock("lock")), ttl: TTL, give_up: Time::ZERO + Span::secs(2) };
-    rig.start(Claim::new(options, 2)).settle(1).clear();
-    rig.wake(1).settle(1).check(expect![[r#"
+    harness.start(Claim::new(options, 2)).settle(1).clear();
+    harness.wake(1).settle(1).check(expect![[r#"
         > b wakes at 2s
           Ended(GivenUp)
           end the watch
@@ -437,20 +439,20 @@ fn waiting_ends_at_the_time_limit_and_leaves_no_key() {
         > b gets an answer
           finished
     "#]]);
-    assert_eq!(rig.keys().len(), 1);
+    assert_eq!(harness.keys().len(), 1);
 }
 
 #[test]
-fn a_semaphore_admits_as_many_as_it_has_permits() {
-    let mut rig = Rig::new();
+fn semaphore_admits_one_holder_per_permit() {
+    let mut harness = Harness::new();
     for seed in 1..=4 {
-        rig.start(claim(Some(Target::semaphore("pool", 2)), seed)).settle(seed as usize - 1);
+        harness.start(claim(Some(Target::semaphore("pool", 2)), seed)).settle(seed as usize - 1);
     }
-    rig.clear().release(0).settle(0);
+    harness.clear().release(0).settle(0);
     for client in [2, 3] {
-        rig.events(client).settle(client);
+        harness.events(client).settle(client);
     }
-    rig.check(expect![[r#"
+    harness.check(expect![[r#"
         > a releases
           Ended(Released)
           end the watch
@@ -468,36 +470,40 @@ fn a_semaphore_admits_as_many_as_it_has_permits() {
 }
 
 #[test]
-fn a_claim_with_other_permits_than_the_holders_fails() {
+fn claim_fails_if_permit_count_differs_from_holder() {
     for (held, pending) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
-        let mut rig = Rig::new();
+        let mut harness = Harness::new();
         for seed in 0..3 {
-            rig.start(claim(Some(Target::semaphore("pool", held)), seed)).settle(seed as usize);
+            harness.start(claim(Some(Target::semaphore("pool", held)), seed)).settle(seed as usize);
         }
-        rig.clear().start(claim(Some(Target::semaphore("pool", pending)), 3)).settle(3);
-        assert!(rig.script.contains(&format!("the number of permits is {held} for the holder")), "{}", rig.script);
-        assert!(!rig.script.contains("held until"), "{}", rig.script);
-        assert_eq!(rig.keys().len(), 3);
+        harness.clear().start(claim(Some(Target::semaphore("pool", pending)), 3)).settle(3);
+        assert!(
+            harness.script.contains(&format!("the number of permits is {held} for the holder")),
+            "{}",
+            harness.script
+        );
+        assert!(!harness.script.contains("held until"), "{}", harness.script);
+        assert_eq!(harness.keys().len(), 3);
     }
 }
 
 #[test]
-fn a_claim_behind_one_with_wrong_permits_waits_until_that_has_left() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::semaphore("pool", 3)), 1)).settle(0);
-    rig.start(claim(Some(Target::lock("pool")), 2)).answer(1).answer(1);
-    rig.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).settle(2);
-    assert!(rig.script.contains("Waiting") && !rig.script.contains("held until"), "{}", rig.script);
-    rig.settle(1).clear().events(2).settle(2);
-    assert!(rig.script.contains("held until"), "{}", rig.script);
+fn claim_waits_for_conflicting_predecessor_to_leave() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::semaphore("pool", 3)), 1)).settle(0);
+    harness.start(claim(Some(Target::lock("pool")), 2)).answer(1).answer(1);
+    harness.clear().start(claim(Some(Target::semaphore("pool", 3)), 3)).settle(2);
+    assert!(harness.script.contains("Waiting") && !harness.script.contains("held until"), "{}", harness.script);
+    harness.settle(1).clear().events(2).settle(2);
+    assert!(harness.script.contains("held until"), "{}", harness.script);
 }
 
 #[test]
 fn an_observer_reports_leaders_and_their_values() {
-    let mut rig = Rig::new();
-    rig.start(Observer::new(b"election")).settle(0);
-    rig.start(claim(Some(Target::election("election", "one")), 1)).settle(1).clear();
-    rig.events(0).settle(0).release(1).settle(1).events(0).settle(0).release(0).check(expect![[r#"
+    let mut harness = Harness::new();
+    harness.start(Observer::new(b"election")).settle(0);
+    harness.start(claim(Some(Target::election("election", "one")), 1)).settle(1).clear();
+    harness.events(0).settle(0).release(1).settle(1).events(0).settle(0).release(0).check(expect![[r#"
         > a gets 1 events
           Read(Leader) until 5s: read 1 of election/..election0
         > a gets an answer
@@ -524,15 +530,15 @@ fn an_observer_reports_leaders_and_their_values() {
 }
 
 #[test]
-fn a_late_repetition_does_not_bring_back_a_leaders_old_value() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
-    rig.proclaim(0, "two");
-    let late = rig.clients[0].requests[0].2.clone();
-    rig.lose(0, false).wake(0).settle(0).proclaim(0, "three").lose(0, true).wake(0).settle(0);
-    rig.execute(&late);
-    assert_eq!(rig.store.iter().next().unwrap().value, b"three");
-    rig.check(expect![[r#"
+fn delayed_retry_does_not_restore_old_leader_value() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+    harness.proclaim(0, "two");
+    let late = harness.clients[0].requests[0].2.clone();
+    harness.lose(0, false).wake(0).settle(0).proclaim(0, "three").lose(0, true).wake(0).settle(0);
+    harness.execute(&late);
+    assert_eq!(harness.store.iter().next().unwrap().value, b"three");
+    harness.check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets no answer
@@ -553,10 +559,10 @@ fn a_late_repetition_does_not_bring_back_a_leaders_old_value() {
 }
 
 #[test]
-fn a_leader_whose_new_value_is_refused_leads_on_with_the_value_before() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
-    rig.proclaim(0, "two").refuse(0).proclaim(0, "three").settle(0).check(expect![[r#"
+fn leader_keeps_previous_value_when_proclaim_is_refused() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+    harness.proclaim(0, "two").refuse(0).proclaim(0, "three").settle(0).check(expect![[r#"
         > a proclaims two
           Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
         > a gets: not done
@@ -566,17 +572,17 @@ fn a_leader_whose_new_value_is_refused_leads_on_with_the_value_before() {
         > a gets an answer
           Proclaimed { revision: 3 }
     "#]]);
-    assert_eq!(rig.store.iter().next().unwrap().value, b"three");
+    assert_eq!(harness.store.iter().next().unwrap().value, b"three");
 }
 
 #[test]
-fn a_refused_value_does_not_appear_later_by_an_attempt_that_was_lost() {
+fn refused_value_is_not_written_by_delayed_attempt() {
     for is_executed in [false, true] {
-        let mut rig = Rig::new();
-        rig.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
-        rig.proclaim(0, "two");
-        let late = rig.clients[0].requests[0].2.clone();
-        rig.lose(0, is_executed).wake(0).refuse(0).check(expect![[r#"
+        let mut harness = Harness::new();
+        harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
+        harness.proclaim(0, "two");
+        let late = harness.clients[0].requests[0].2.clone();
+        harness.lose(0, is_executed).wake(0).refuse(0).check(expect![[r#"
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
             > a gets no answer
@@ -586,18 +592,18 @@ fn a_refused_value_does_not_appear_later_by_an_attempt_that_was_lost() {
             > a gets: not done
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=one else read election/3384a675465206d8
         "#]]);
-        rig.settle(0);
-        rig.execute(&late);
-        let value = rig.store.iter().next().unwrap().value;
+        harness.settle(0);
+        harness.execute(&late);
+        let value = harness.store.iter().next().unwrap().value;
         if is_executed {
             assert_eq!(value, b"two");
-            rig.check(expect![[r#"
+            harness.check(expect![[r#"
                 > a gets an answer
                   Proclaimed { revision: 3 }
             "#]]);
         } else {
             assert_eq!(value, b"one");
-            rig.check(expect![[r#"
+            harness.check(expect![[r#"
                 > a gets an answer
                   NotProclaimed { why: Full { limit: 1000 } }
             "#]]);
@@ -606,10 +612,10 @@ fn a_refused_value_does_not_appear_later_by_an_attempt_that_was_lost() {
 }
 
 #[test]
-fn a_request_whose_results_were_lost_is_repeated() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::lock("lock")), 1)).answer(0).clear();
-    rig.answer_briefly(0).wake(0).settle(0).check(expect![[r#"
+fn request_is_retried_after_lost_results() {
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::lock("lock")), 1)).answer(0).clear();
+    harness.answer_briefly(0).wake(0).settle(0).check(expect![[r#"
         > a gets a brief answer
           Repeating { why: "done; the results were too long to be kept until the request was repeated" }
         > a wakes at 20ms
@@ -624,14 +630,14 @@ fn a_request_whose_results_were_lost_is_repeated() {
 
 #[test]
 fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
-    let mut rig = Rig::new();
-    rig.start(claim(Some(Target::lock("lock")), 1)).settle(0);
-    rig.start(claim(Some(Target::lock("lock")), 2)).settle(1).clear();
+    let mut harness = Harness::new();
+    harness.start(claim(Some(Target::lock("lock")), 1)).settle(0);
+    harness.start(claim(Some(Target::lock("lock")), 2)).settle(1).clear();
     for client in [0, 1] {
-        rig.wake(client).not_done(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
-        rig.wake(client).settle(client);
+        harness.wake(client).not_done(client, WhyNotDone::OtherCluster("e3 belongs to cluster 7".into()));
+        harness.wake(client).settle(client);
     }
-    rig.check(expect![[r#"
+    harness.check(expect![[r#"
         > a wakes at 3s
           Write until 6s: refresh
         > a gets: not done

@@ -4,7 +4,7 @@
 //! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
 //!
 //! With N permits and N above 1, the key ends in `-of-N`. A participant never holds a permit behind a key with another
-//! number. It fails if the oldest key has another number, and otherwise waits for the one that is wrong to leave.
+//! number. It fails if the oldest key has another number, and otherwise waits until the conflicting participant leaves.
 //!
 //! With N permits, a participant waits until one of the N keys next ahead of it is deleted. While all of them exist, it
 //! cannot be its turn. So a release wakes at most N others, and for a lock that is the next in the queue. A deletion
@@ -14,7 +14,7 @@
 
 use super::{
     Report,
-    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, Turn, Watcher, unexpected},
+    requests::{ATTEMPT_TIMEOUT, Answer, READ, Requests, StepContext, Watcher, unexpected},
 };
 use crate::{
     Attach, By, Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, Range, Relation,
@@ -29,16 +29,16 @@ use alloc::{
 use bytes::Bytes;
 use iosdb_core::{
     LeaseId, Revision, Time,
-    client::{Ask, OperationId, Outcome, WatchId, WhyNotDone},
+    client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::Refusal,
 };
 
 /// Maximum number of permits of a semaphore. Each read of the queue returns as many keys.
 pub const PERMITS_MAX: u32 = 1000;
 /// How many keys of the queue are read to find the oldest one, after participants have disagreed about the permits.
-const DISPUTED_QUEUE_MAX: u32 = 4 * PERMITS_MAX;
+const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
 /// Separates the lease from the number of permits in the key of a semaphore.
-const OF: &str = "-of-";
+const PERMITS_SEPARATOR: &str = "-of-";
 
 /// The lock, election or semaphore that a claim takes part in.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -65,20 +65,21 @@ impl Target {
     }
 
     pub(super) fn key(&self, lease: LeaseId) -> Vec<u8> {
-        let permits = if self.permits == 1 { String::new() } else { format!("{OF}{}", self.permits) };
+        let permits = if self.permits == 1 { String::new() } else { format!("{PERMITS_SEPARATOR}{}", self.permits) };
         [&self.name[..], format!("/{lease}{permits}").as_bytes()].concat()
     }
 
     /// The number of permits in a participant's key, if that is not this target's. Other keys have none.
     fn other_permits(&self, key: &[u8]) -> Option<u32> {
         let rest = str::from_utf8(key.get(self.name.len() + 1..)?).ok()?;
-        let (lease, permits) = rest.split_once(OF).unwrap_or((rest, "1"));
+        let (lease, permits) = rest.split_once(PERMITS_SEPARATOR).unwrap_or((rest, "1"));
         u64::from_str_radix(lease, 16).ok()?;
         permits.parse().ok().filter(|permits| *permits != self.permits)
     }
 }
 
-/// The error for a key without a lease below `NAME/`. It is somebody's data, so the advice leaves it alone.
+/// The error for a key without a lease below `NAME/`. The key is user data, so the message does not suggest deleting
+/// it.
 pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
     let (name, key) = (name.escape_ascii(), key.escape_ascii());
     format!(
@@ -104,7 +105,7 @@ impl Fence {
 /// The reason why a participant cannot wait any longer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum WaitError {
-    /// The lease has ended. With another one it can be tried again.
+    /// The lease has ended. The claim can retry with a new lease.
     LeaseEnded,
     Fatal(String),
 }
@@ -117,17 +118,17 @@ pub(super) struct Waiter {
     lease: Option<LeaseId>,
     requests: Requests,
     /// The kind of the pending request, and the value that it writes.
-    pending: (Task, Bytes),
+    pending: (RequestKind, Bytes),
     own: Option<OwnKey>,
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
     watched: Vec<Bytes>,
     /// A key ahead had another number of permits.
-    is_disputed: bool,
+    has_permit_conflict: bool,
     /// An attempt to put the key may have taken effect.
     has_unknown_entry: bool,
     /// See [`super::contender`].
-    has_rules_of_etcd: bool,
+    is_etcd_compatible: bool,
 }
 
 /// The participant's key, which existed when the queue was last read.
@@ -137,7 +138,7 @@ struct OwnKey {
     value: Bytes,
     /// The revision of its last write.
     modified: Revision,
-    has_turn: bool,
+    is_holder: bool,
     /// The queue may have changed since it was read.
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
@@ -150,7 +151,7 @@ impl OwnKey {
     fn new(pair: &Pair<'_>, value: Bytes) -> Self {
         let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
         let modified = pair.metadata.modified;
-        Self { fence, value, modified, has_turn: false, is_stale: true, has_unknown_write: false, refused: None }
+        Self { fence, value, modified, is_holder: false, is_stale: true, has_unknown_write: false, refused: None }
     }
 
     fn is(&self, pair: &Pair<'_>) -> bool {
@@ -159,7 +160,7 @@ impl OwnKey {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Task {
+enum RequestKind {
     /// Put the key, and read the queue.
     Enter,
     /// Read the queue.
@@ -170,7 +171,7 @@ enum Task {
 
 impl Waiter {
     pub fn new(target: Target) -> Self {
-        let pending = (Task::Enter, Bytes::new());
+        let pending = (RequestKind::Enter, Bytes::new());
         let (requests, watcher) = (Requests::new(1), Watcher::default());
         Self {
             target,
@@ -180,14 +181,14 @@ impl Waiter {
             own: None,
             watcher,
             watched: Vec::new(),
-            is_disputed: false,
+            has_permit_conflict: false,
             has_unknown_entry: false,
-            has_rules_of_etcd: false,
+            is_etcd_compatible: false,
         }
     }
 
-    pub fn with_rules_of_etcd(target: Target) -> Self {
-        Self { has_rules_of_etcd: true, ..Self::new(target) }
+    pub fn etcd_compatible(target: Target) -> Self {
+        Self { is_etcd_compatible: true, ..Self::new(target) }
     }
 
     /// The own key, whether or not its turn has come.
@@ -195,7 +196,7 @@ impl Waiter {
         self.own.as_ref().map(|own| &own.fence)
     }
 
-    /// Whether its key exists, or an outcome has left that open.
+    /// Whether the key exists, or may exist after an unknown outcome.
     pub fn may_have_key(&self) -> bool {
         self.own.is_some() || self.has_unknown_entry
     }
@@ -215,25 +216,25 @@ impl Waiter {
 
     /// The own key, if its turn has come.
     pub fn fence(&self) -> Option<&Fence> {
-        self.own.as_ref().filter(|own| own.has_turn).map(|own| &own.fence)
+        self.own.as_ref().filter(|own| own.is_holder).map(|own| &own.fence)
     }
 
-    /// The key next ahead.
+    /// The key of the predecessor in the queue.
     pub fn behind(&self) -> Option<&Bytes> {
-        self.own.as_ref().filter(|own| !own.has_turn).and_then(|_| self.watched.first())
+        self.own.as_ref().filter(|own| !own.is_holder).and_then(|_| self.watched.first())
     }
 
     /// The next request, if there is one to send.
-    fn task(&self) -> Option<Task> {
+    fn task(&self) -> Option<RequestKind> {
         self.lease?;
         match &self.own {
-            None => Some(Task::Enter),
-            Some(own) if own.is_stale => Some(Task::Read),
+            None => Some(RequestKind::Enter),
+            Some(own) if own.is_stale => Some(RequestKind::Read),
             Some(own)
-                if (own.has_turn || self.has_rules_of_etcd)
+                if (own.is_holder || self.is_etcd_compatible)
                     && (own.refused.is_some() || own.value != self.target.value) =>
             {
-                Some(Task::Proclaim)
+                Some(RequestKind::Proclaim)
             }
             Some(_) => None,
         }
@@ -241,51 +242,51 @@ impl Waiter {
 
     /// When [`Waiter::send_due`] has something to send, unless it waits for an outcome.
     pub fn deadline(&self) -> Option<Time> {
-        self.task().and_then(|_| self.requests.free_at())
+        self.task().and_then(|_| self.requests.ready_at())
     }
 
     /// Forgets the own key. It has ended, or ends with its lease.
-    pub fn leave(&mut self, turn: &mut Turn) {
+    pub fn leave(&mut self, context: &mut StepContext) {
         self.own = None;
         self.watched.clear();
         self.requests.forget();
-        self.watcher.close(turn);
+        self.watcher.close(context);
     }
 
     /// The claim has another lease, or none. The key of the earlier one has ended.
-    pub fn set_lease(&mut self, turn: &mut Turn, lease: Option<LeaseId>) {
+    pub fn set_lease(&mut self, context: &mut StepContext, lease: Option<LeaseId>) {
         if lease != self.lease {
-            self.leave(turn);
+            self.leave(context);
             self.lease = lease;
         }
     }
 
     /// Sends the next request if it is due.
-    pub fn send_due(&mut self, turn: &mut Turn) {
-        let Some(task) = self.task().filter(|_| self.requests.is_free(turn.now)) else { return };
-        let ask = if task == Task::Read { READ } else { Ask::Write };
+    pub fn send_due(&mut self, context: &mut StepContext) {
+        let Some(task) = self.task().filter(|_| self.requests.is_ready(context.now)) else { return };
+        let execution_mode = if task == RequestKind::Read { READ } else { ExecutionMode::Write };
         let payload = self.request(task);
         self.pending = (task, self.target.value.clone());
-        self.requests.submit(turn, ask, payload, ATTEMPT_TIMEOUT);
+        self.requests.submit(context, execution_mode, payload, ATTEMPT_TIMEOUT);
     }
 
-    fn request(&self, task: Task) -> Bytes {
+    fn request(&self, task: RequestKind) -> Bytes {
         let prefix = [&self.target.name[..], b"/"].concat();
         let mut end = Vec::new();
         let queue = Range {
             order: Order { by: By::Created, descending: true },
-            limit: if self.is_disputed { DISPUTED_QUEUE_MAX } else { self.target.permits + 1 },
+            limit: if self.has_permit_conflict { CONFLICT_SCAN_MAX } else { self.target.permits + 1 },
             part: Part::Keys,
             ..Range::new(Keys::with_prefix(&prefix, b"", &mut end))
         };
         let value = Some(&self.target.value[..]);
         let encode = |operation| Bytes::from(encode_list(&[operation]));
         match &self.own {
-            Some(own) if task == Task::Read => {
+            Some(own) if task == RequestKind::Read => {
                 encode(Operation::Range(Range { created: (Revision(0), own.fence.token), ..queue }))
             }
             Some(own) => {
-                // A late repetition must not bring back an old value, so each attempt names the write before it.
+                // A delayed retry must not restore an old value, so each attempt is conditional on the previous write.
                 let key = &own.fence.key[..];
                 let target = crate::Target::Modified(own.modified);
                 let last_write = Compare { keys: Keys::One(key), relation: Relation::Equal, target };
@@ -305,11 +306,16 @@ impl Waiter {
     }
 
     /// Processes an outcome, if it is that of the pending request.
-    pub fn complete(&mut self, turn: &mut Turn, request: OperationId, outcome: &Outcome) -> Result<(), WaitError> {
-        let Some((_, answer)) = self.requests.complete(turn, request, outcome) else { return Ok(()) };
+    pub fn complete(
+        &mut self,
+        context: &mut StepContext,
+        request: OperationId,
+        outcome: &Outcome,
+    ) -> Result<(), WaitError> {
+        let Some((_, answer)) = self.requests.complete(context, request, outcome) else { return Ok(()) };
         let (task, value) = self.pending.clone();
-        if let (Task::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (task, outcome) {
-            self.keep_value(turn, value, refusal.clone());
+        if let (RequestKind::Proclaim, Outcome::NotDone { why: WhyNotDone::Refused(refusal) }) = (task, outcome) {
+            self.keep_value(context, value, refusal.clone());
             return Ok(());
         }
         let (revision, outcomes) = match answer {
@@ -317,7 +323,7 @@ impl Waiter {
             Answer::Done(revision, outcome) => (revision, vec![outcome]),
             Answer::Failed { unknown, .. } => {
                 self.own.iter_mut().for_each(|own| own.has_unknown_write |= unknown);
-                self.has_unknown_entry |= unknown && task == Task::Enter;
+                self.has_unknown_entry |= unknown && task == RequestKind::Enter;
                 return Ok(());
             }
             Answer::Refused(ExecutionError::LeaseNotFound(_)) => return Err(WaitError::LeaseEnded),
@@ -325,27 +331,29 @@ impl Waiter {
             Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
         match (task, &outcomes[..], &mut self.own) {
-            (Task::Read, [crate::OperationReply::Found(queue)], _) => return self.read_queue(turn, revision, queue),
-            (Task::Enter, [crate::OperationReply::Written { .. }, crate::OperationReply::Found(queue)], own) => {
-                *own = queue.first().map(|newest| OwnKey::new(&newest, value));
-                return self.read_queue(turn, revision, queue);
+            (RequestKind::Read, [crate::OperationReply::Found(queue)], _) => {
+                return self.read_queue(context, revision, queue);
             }
-            (Task::Proclaim, [crate::OperationReply::Written { .. }], Some(own)) => {
+            (RequestKind::Enter, [crate::OperationReply::Written { .. }, crate::OperationReply::Found(queue)], own) => {
+                *own = queue.first().map(|newest| OwnKey::new(&newest, value));
+                return self.read_queue(context, revision, queue);
+            }
+            (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own)) => {
                 (own.value, own.modified, own.has_unknown_write) = (value, revision, false);
-                turn.report(match own.refused.take() {
+                context.report(match own.refused.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
                     None => Report::Proclaimed { revision },
                 });
             }
             // An earlier attempt has taken effect, or the key is not this claim's any more.
-            (_, [crate::OperationReply::Found(found)], _) => self.read_own(turn, found, &value),
+            (_, [crate::OperationReply::Found(found)], _) => self.read_own(context, found, &value),
             _ => return Err(WaitError::Fatal(unexpected())),
         }
         Ok(())
     }
 
     /// Processes the own key, which was read because it was not written. `value` is the one to write.
-    fn read_own(&mut self, turn: &mut Turn, found: &Found<'_>, value: &Bytes) {
+    fn read_own(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
         let (Some(own), Some(found)) = (&mut self.own, &found) else { return self.own = found };
         if own.fence != found.fence {
@@ -354,7 +362,7 @@ impl Waiter {
         }
         (own.value, own.modified, own.has_unknown_write) = (found.value.clone(), found.modified, false);
         let (wanted, refusal) = match own.refused.take() {
-            // The value that is there stays, whichever attempt has written it.
+            // The stored value stays, regardless of which attempt wrote it.
             Some((refused, why)) => {
                 self.target.value = own.value.clone();
                 (refused, Some(why))
@@ -362,24 +370,24 @@ impl Waiter {
             None => (value.clone(), None),
         };
         if own.value == wanted {
-            turn.report(Report::Proclaimed { revision: own.modified });
+            context.report(Report::Proclaimed { revision: own.modified });
         } else if let Some(why) = refusal {
-            turn.report(Report::NotProclaimed { why });
+            context.report(Report::NotProclaimed { why });
         }
     }
 
-    /// Goes on with the value before, because the new one was refused.
+    /// Keeps the previous value, because the new one was refused.
     ///
-    /// An earlier attempt to write the new one may still be on its way. Each attempt takes effect only if the last
-    /// write is the one that it names. So the value before is written again, and after that the new one cannot appear.
-    fn keep_value(&mut self, turn: &mut Turn, refused: Bytes, why: Refusal) {
+    /// An earlier attempt to write the new value may still be in flight. Each attempt is conditional on the key's last
+    /// write. Rewriting the previous value therefore fences off that attempt.
+    fn keep_value(&mut self, context: &mut StepContext, refused: Bytes, why: Refusal) {
         let own = self.own.as_mut().expect("only the holder of a key replaces its value");
         let is_wanted = self.target.value == refused;
         match own.refused.take() {
-            // Even the value before was refused.
-            Some((_, why)) => turn.report(Report::NotProclaimed { why }),
+            // The rewrite of the previous value was refused too.
+            Some((_, why)) => context.report(Report::NotProclaimed { why }),
             None if is_wanted && own.has_unknown_write => own.refused = Some((refused, why)),
-            None => turn.report(Report::NotProclaimed { why }),
+            None => context.report(Report::NotProclaimed { why }),
         }
         if is_wanted {
             self.target.value = own.value.clone();
@@ -387,25 +395,30 @@ impl Waiter {
     }
 
     /// Processes the newest keys of the queue up to the own one, in descending order, as they were at `revision`.
-    fn read_queue(&mut self, turn: &mut Turn, revision: Revision, queue: &Found<'_>) -> Result<(), WaitError> {
+    fn read_queue(
+        &mut self,
+        context: &mut StepContext,
+        revision: Revision,
+        queue: &Found<'_>,
+    ) -> Result<(), WaitError> {
         let is_own = |pair: &Pair<'_>| self.own.as_ref().is_some_and(|own| own.is(pair));
         if !queue.first().as_ref().is_some_and(is_own) {
-            self.leave(turn);
+            self.leave(context);
             return Ok(());
         }
-        let checked = || queue.pairs.items().filter(|_| !self.has_rules_of_etcd);
+        let checked = || queue.pairs.items().filter(|_| !self.is_etcd_compatible);
         if let Some(pair) = checked().find(|pair| pair.metadata.lease == LeaseId::NONE) {
             return Err(WaitError::Fatal(name_in_use(&self.target.name, pair.key)));
         }
-        let is_disputed = checked().any(|pair| self.target.other_permits(pair.key).is_some());
-        if is_disputed && queue.more && !self.is_disputed {
+        let has_permit_conflict = checked().any(|pair| self.target.other_permits(pair.key).is_some());
+        if has_permit_conflict && queue.more && !self.has_permit_conflict {
             // The queue stays stale, and is read again up to its oldest key.
-            self.is_disputed = true;
+            self.has_permit_conflict = true;
             return Ok(());
         }
-        self.is_disputed = is_disputed;
+        self.has_permit_conflict = has_permit_conflict;
         let oldest = queue.pairs.items().last().expect("the own key is there");
-        if let Some(other) = self.target.other_permits(oldest.key).filter(|_| is_disputed) {
+        if let Some(other) = self.target.other_permits(oldest.key).filter(|_| has_permit_conflict) {
             let (key, own) = (oldest.key.escape_ascii(), self.target.permits);
             return Err(WaitError::Fatal(format!(
                 "the number of permits is {other} for the holder \"{key}\", but {own} here. \
@@ -415,30 +428,30 @@ impl Waiter {
         let (own, permits) = (self.own.as_mut().expect("it was found"), self.target.permits as usize);
         let ahead = queue.pairs.items().skip(1).take(permits);
         let mut ahead = ahead.map(|pair| Bytes::copy_from_slice(pair.key)).collect::<Vec<_>>();
-        own.has_turn = ahead.len() < permits && !is_disputed;
+        own.is_holder = ahead.len() < permits && !has_permit_conflict;
         own.is_stale = false;
-        if own.has_turn {
+        if own.is_holder {
             ahead = vec![own.fence.key.clone()];
         }
-        self.watch(turn, ahead, revision.next());
+        self.watch(context, ahead, revision.next());
         Ok(())
     }
 
     /// Waits for the deletion of one of these keys.
-    fn watch(&mut self, turn: &mut Turn, keys: Vec<Bytes>, from: Revision) {
+    fn watch(&mut self, context: &mut StepContext, keys: Vec<Bytes>, from: Revision) {
         let (first, last) = (keys.iter().min().expect("it waits for a key"), keys.iter().max().expect("the same"));
         let end = [&last[..], &[0]].concat();
         let span = if keys.len() == 1 { Keys::One(first) } else { Keys::Between(first, &end) };
-        self.watcher.open(turn, Watch { no_puts: true, ..Watch::new(span) }, from);
+        self.watcher.open(context, Watch { no_puts: true, ..Watch::new(span) }, from);
         self.watched = keys;
     }
 
     /// Keys were deleted.
     pub fn deleted(&mut self, watch: WatchId, events: &[u8]) {
         // Events that cannot be decoded count too: the queue is read again, which is always safe.
-        let matters =
+        let is_relevant =
             |event: Option<Event<'_>>| event.is_none_or(|event| self.watched.iter().any(|key| key == event.pair.key));
-        if self.watcher.is_open(watch) && List::new(events).into_iter().any(matters) {
+        if self.watcher.is_open(watch) && List::new(events).into_iter().any(is_relevant) {
             self.read_again();
         }
     }

@@ -17,7 +17,7 @@ pub enum Keys<'a> {
 impl<'a> Keys<'a> {
     pub const ALL: Keys<'static> = Keys::From(b"");
 
-    /// The keys that start with `prefix` and are not before `from`. `end` is where the interval keeps its end.
+    /// The keys that start with `prefix` and are not before `from`. `end` is the buffer for the upper bound.
     pub fn with_prefix(prefix: &'a [u8], from: &'a [u8], end: &'a mut Vec<u8>) -> Self {
         end.clear();
         end.extend_from_slice(prefix);
@@ -30,14 +30,14 @@ impl<'a> Keys<'a> {
         Keys::Between(from, end)
     }
 
-    /// The first key that can be among them.
+    /// The lower bound of the interval.
     pub fn first(&self) -> &'a [u8] {
         match *self {
             Keys::One(key) | Keys::Between(key, _) | Keys::From(key) => key,
         }
     }
 
-    /// Those of the keys that are not before `from`.
+    /// The part of the interval from `from` on.
     pub fn starting_at(&self, from: &'a [u8]) -> Self {
         match *self {
             Keys::One(key) => Keys::One(key),
@@ -54,7 +54,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The length of its longest bound, for size limits.
+    /// The longest bound, for size limits.
     pub(crate) fn longest(&self) -> &'a [u8] {
         match *self {
             Keys::Between(first, end) if end.len() > first.len() => end,
@@ -120,7 +120,7 @@ pub enum By {
     Value,
 }
 
-/// A read of keys. It returns at most what fits into a reply; the reply then says where to go on.
+/// A read of keys. It returns at most what fits into a reply; the reply then names the key at which to continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range<'a> {
     pub keys: Keys<'a>,
@@ -167,9 +167,9 @@ pub struct Put<'a> {
 /// The lease of a key after a write. The key is deleted when the lease ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Attach {
-    /// This one, or none.
+    /// This lease, or none.
     To(LeaseId),
-    /// The one that the key has. Fails if there is no such key.
+    /// The key's current lease. Fails if there is no such key.
     Keep,
 }
 

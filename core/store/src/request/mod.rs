@@ -1,7 +1,7 @@
 //! The store's requests: encoding, checking and splitting them.
 //!
 //! A request is a list of operations, executed atomically and in order. [`Operation::If`] holds further operations, so
-//! a request with one of it is a transaction. Decoding copies nothing.
+//! a request that contains one is a transaction. Decoding copies nothing.
 
 mod arguments;
 mod operation;
@@ -28,11 +28,11 @@ pub const DEPTH_MAX: usize = 16;
 /// The error for bytes that are not a valid request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BadRequest {
-    /// They are not the encoding of any request.
+    /// The bytes are not the encoding of any request.
     Malformed,
-    /// They contain no operation.
+    /// The request has no operation.
     Empty,
-    /// They contain more than [`OPERATIONS_MAX`].
+    /// The request has more than [`OPERATIONS_MAX`] operations.
     TooMany,
     /// Transactions are nested deeper than [`DEPTH_MAX`].
     TooDeep,
@@ -78,13 +78,13 @@ pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
     for operation in List::<Operation<'_>>::new(request).into_iter().flatten() {
         let mut writes = Vec::new();
         collect_writes(&operation, &mut writes);
-        let is_again = |write: &Written<'_>| match write {
+        let is_rewrite = |write: &Written<'_>| match write {
             Written::Put(key) => written.contains(key) || deleted.iter().any(|keys: &Keys<'_>| keys.contains(key)),
             Written::Deleted(keys) => {
                 written.range(keys.first()..).next().is_some_and(|key: &&[u8]| keys.contains(key))
             }
         };
-        if writes.iter().any(is_again) {
+        if writes.iter().any(is_rewrite) {
             parts.push(Bytes::from(core::mem::take(&mut part)));
             written.clear();
             deleted.clear();
@@ -118,7 +118,7 @@ fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) 
     }
 }
 
-/// Checks a whole request, and tells whether it only reads.
+/// Checks a whole request, and returns whether it is read-only.
 pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
     let operations = List::new(request);
     let count = check_list(operations, 0)?;
@@ -126,7 +126,7 @@ pub fn check(request: &[u8]) -> Result<Access, BadRequest> {
         return Err(BadRequest::Empty);
     }
     if count > 1
-        && let Some(operation) = find_alone(operations)
+        && let Some(operation) = find_exclusive(operations)
     {
         return Err(BadRequest::NotAlone(operation.name()));
     }
@@ -162,9 +162,9 @@ fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize
 }
 
 /// An operation anywhere in a valid list that must be alone.
-fn find_alone<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
+fn find_exclusive<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
     operations.items().find_map(|operation| match operation {
-        Operation::If { then, otherwise, .. } => find_alone(then).or_else(|| find_alone(otherwise)),
-        other => other.is_alone().then_some(other),
+        Operation::If { then, otherwise, .. } => find_exclusive(then).or_else(|| find_exclusive(otherwise)),
+        other => other.must_be_alone().then_some(other),
     })
 }

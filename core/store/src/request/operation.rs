@@ -65,7 +65,7 @@ pub enum Operation<'a> {
         lease: LeaseId,
         ttl: Span,
     },
-    /// Starts the time of these leases again.
+    /// Resets the TTL of these leases.
     Refresh {
         leases: List<'a, LeaseId>,
     },
@@ -73,7 +73,7 @@ pub enum Operation<'a> {
     Revoke {
         lease: LeaseId,
     },
-    /// Returns a lease's time to live, the rest of it, and its keys if `keys` is set.
+    /// Returns a lease's granted and remaining TTL, and its keys if `keys` is set.
     ShowLease {
         lease: LeaseId,
         keys: bool,
@@ -82,7 +82,7 @@ pub enum Operation<'a> {
     Leases {
         from: LeaseId,
     },
-    /// Forgets changes before this revision. Older states can no longer be read or watched.
+    /// Discards the history before this revision. Older states can no longer be read or watched.
     Compact {
         revision: Revision,
     },
@@ -165,8 +165,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The key that it writes, and creates if need be. The quota, alarms and size limits know a write by this and by
-    /// [`Operation::value`]. There is no wildcard, so that the author of a new operation has to decide.
+    /// The key that the operation writes or creates. The quota, alarms and size limits identify a write by this method
+    /// and by [`Operation::value`]. There is no wildcard, so that the author of a new operation has to decide.
     #[inline]
     pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
         use Operation::{
@@ -193,7 +193,7 @@ impl<'a> Operation<'a> {
     }
 
     /// Whether it must be the only operation of its request: it concerns the store and not its keys.
-    pub(super) fn is_alone(&self) -> bool {
+    pub(super) fn must_be_alone(&self) -> bool {
         use Operation::{Alarm, Compact, Grant, Leases, Raise, Refresh, Revoke, ShowLease};
         matches!(
             self,

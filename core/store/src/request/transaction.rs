@@ -82,7 +82,7 @@ impl<'a> Codec<'a> for Compare<'a> {
     }
 }
 
-/// A transaction in the making. It owns the encoded lists that [`Operation::If`] refers to.
+/// A transaction builder. It owns the encoded lists that [`Operation::If`] refers to.
 #[derive(Clone, Default, Debug)]
 pub struct Transaction {
     compares: Vec<u8>,

@@ -13,7 +13,7 @@ use iosdb_core::service::ANTICIPATED_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Slots in one allocation, so that growing never moves more than this many entries.
-const PIECE: usize = 1 << 10;
+const CHUNK_SIZE: usize = 1 << 10;
 /// Hints in one bucket: half a cache line. There are at most half as many keys for each bucket, so that few buckets are
 /// full of other keys' hints.
 const BUCKET_SIZE: usize = 4;
@@ -54,7 +54,7 @@ impl Entries {
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
         let slot = self.hinted(key, xxh3_64(key)).or_else(|| self.search(&Key::new(key)))?;
-        Some(&self.slots[slot / PIECE][slot % PIECE].1)
+        Some(&self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE].1)
     }
 
     /// The stored key and its entry. `hash` is that of the key.
@@ -63,7 +63,7 @@ impl Entries {
             Some(slot) => slot,
             None => self.search(&Key::new(key)).inspect(|slot| self.hint(hash, *slot))?,
         };
-        let (key, entry) = &mut self.slots[slot / PIECE][slot % PIECE];
+        let (key, entry) = &mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE];
         Some((key, entry))
     }
 
@@ -86,27 +86,27 @@ impl Entries {
     pub fn insert(&mut self, key: Key, hash: u64, entry: Entry) {
         let slot = self.len();
         if slot >= self.hints.len().max(BUCKETS_MIN) * BUCKET_SIZE / 2 && self.hints.len() < BUCKETS_MAX {
-            self.more_hints();
+            self.grow_hints();
         }
         self.hint(hash, slot);
         let before = self.order.insert(key.clone(), slot as u32);
         assert!(before.is_none(), "an existing entry is overwritten, not inserted again");
-        if slot.is_multiple_of(PIECE) {
+        if slot.is_multiple_of(CHUNK_SIZE) {
             self.slots.push(Vec::new());
         }
-        self.slots[slot / PIECE].push((key, entry));
+        self.slots[slot / CHUNK_SIZE].push((key, entry));
     }
 
     pub fn remove(&mut self, key: &Key) -> Option<Entry> {
         let slot = self.order.remove(key)? as usize;
-        let piece = self.slots.last_mut().expect("there is an entry");
-        let mut removed = piece.pop().expect("no piece is empty");
-        if piece.is_empty() {
+        let chunk = self.slots.last_mut().expect("there is an entry");
+        let mut removed = chunk.pop().expect("no piece is empty");
+        if chunk.is_empty() {
             self.slots.pop();
         }
         if slot != self.len() {
             *self.order.get_mut(&removed.0).expect("every entry has its key") = slot as u32;
-            mem::swap(&mut self.slots[slot / PIECE][slot % PIECE], &mut removed);
+            mem::swap(&mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE], &mut removed);
         }
         Some(removed.1)
     }
@@ -115,7 +115,7 @@ impl Entries {
     pub fn range<'e>(&'e self, from: Bound<&Key>) -> impl Iterator<Item = (&'e Key, &'e Entry)> + use<'e> {
         let slots = self.order.range((from, Bound::Unbounded)).map(|(_, slot)| *slot as usize);
         slots.map(|slot| {
-            let (key, entry) = &self.slots[slot / PIECE][slot % PIECE];
+            let (key, entry) = &self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE];
             (key, entry)
         })
     }
@@ -132,8 +132,8 @@ impl Entries {
 
     /// The slot of a key, if a hint still names it.
     fn hinted(&self, key: &[u8], hash: u64) -> Option<usize> {
-        let is_there = |slot: &usize| self.at(*slot).is_some_and(|(found, _)| found.as_slice() == key);
-        self.hints_of(hash).find(is_there)
+        let holds_key = |slot: &usize| self.at(*slot).is_some_and(|(found, _)| found.as_slice() == key);
+        self.hints_of(hash).find(holds_key)
     }
 
     /// The slots that hints name for keys with this hash.
@@ -143,7 +143,7 @@ impl Entries {
     }
 
     fn at(&self, slot: usize) -> Option<&(Key, Entry)> {
-        self.slots.get(slot / PIECE)?.get(slot % PIECE)
+        self.slots.get(slot / CHUNK_SIZE)?.get(slot % CHUNK_SIZE)
     }
 
     fn hint(&mut self, hash: u64, slot: usize) {
@@ -161,7 +161,7 @@ impl Entries {
 
     /// Doubles the number of buckets. One more bit of the hash selects the bucket, so every hint is copied to both
     /// candidates.
-    fn more_hints(&mut self) {
+    fn grow_hints(&mut self) {
         if self.hints.is_empty() {
             self.hints.resize(BUCKETS_MIN, Default::default());
         }
@@ -200,7 +200,7 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut entries = Entries::default();
         let mut map: BTreeMap<String, u64> = BTreeMap::new();
-        let mut pieces = 0;
+        let mut chunks = 0;
         for version in 0..200_000 {
             // First few keys, then more than fit into two allocations, then fewer again.
             let among = [10, 5_000, 300][version as usize / 70_000];
@@ -222,9 +222,9 @@ mod tests {
                 }
             }
             assert_eq!(entries.len(), map.len());
-            pieces = pieces.max(entries.slots.len());
+            chunks = chunks.max(entries.slots.len());
         }
-        assert!(map.len() > 200 && pieces > 2);
+        assert!(map.len() > 200 && chunks > 2);
         assert_eq!(
             entries.slots.iter().map(Vec::len).sum::<usize>(),
             map.len(),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_share_a_hint_are_found_all_the_same() {
+    fn keys_are_found_despite_hint_collisions() {
         let mut entries = Entries::default();
         let keys: Vec<String> = (0..1000).map(|key| format!("{key}")).collect();
         for key in &keys {

@@ -2,13 +2,13 @@
 
 use super::{
     Store,
-    history::{After, Change, Position},
+    history::{Change, Position, StateAfter},
 };
 use crate::{Event, Metadata, Pair, REPLY_MAX, Watch, codec::Codec};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, service::EventCursor};
 
-/// Maximum number of changes that are looked at in one call.
+/// Maximum number of changes that one call scans.
 const CHANGES_MAX: usize = 10_000;
 
 impl Store {
@@ -17,7 +17,7 @@ impl Store {
         &self,
         watch: &Watch<'_>,
         from: EventCursor,
-        room: usize,
+        bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> EventCursor {
         let (start, mut revision) = (out.len(), from.revision);
@@ -26,13 +26,13 @@ impl Store {
         let first = Position(self.history.first_at(revision).0 + from.offset);
         for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
             if change.revision != revision {
-                if out.len() - start >= room || visited >= CHANGES_MAX {
+                if out.len() - start >= bytes_max || visited >= CHANGES_MAX {
                     return change.revision.into();
                 }
                 (revision, revision_start) = (change.revision, out.len());
-            } else if watch.previous && out.len() - revision_start >= room.max(REPLY_MAX) {
+            } else if watch.previous && out.len() - revision_start >= bytes_max.max(REPLY_MAX) {
                 if revision_start > start {
-                    // A part of a revision travels alone, so that the client need not look into it.
+                    // A partial revision is sent in a message of its own, so that the client need not parse it.
                     out.truncate(revision_start);
                     return revision.into();
                 }
@@ -49,14 +49,14 @@ impl Store {
     fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
         let key = change.key.as_slice();
         let after = match self.history.after(position, change) {
-            After::Absent => None,
-            After::Replaced(entry) => Some(entry),
-            After::Current => Some(self.entries.get(key).expect("the key was not changed again")),
+            StateAfter::Absent => None,
+            StateAfter::Replaced(entry) => Some(entry),
+            StateAfter::Current => Some(self.entries.get(key).expect("the key was not changed again")),
         };
         let deleted = Metadata { modified: change.revision, lease: LeaseId::NONE, ..Metadata::default() };
         let mut before = change.before.as_ref().filter(|_| watch.previous);
         if before.is_some_and(|entry| entry.metadata.modified == change.revision) {
-            // The same request has written it, so no client has seen it. As in etcd, the entry before that counts.
+            // The same request wrote this entry, so no client has seen it. As in etcd, report the older entry.
             let first = self.history.first_after(Revision(change.revision.0 - 1), position);
             before = first.and_then(|first| first.before.as_ref());
         }

@@ -1,12 +1,12 @@
-//! Execution of requests that write. A request takes effect as a whole: if one of its operations fails, the changes of
-//! those before it are taken back from the history.
+//! Execution of requests that write. A request takes effect as a whole: if one of its operations fails, the earlier
+//! operations are rolled back from the history.
 
 use super::{
     ALARMS_MAX, Entry, Store,
     history::Position,
     key::Key,
     leases::{Expiry, TTL_MAX, TTL_MIN},
-    read::Need,
+    read::Completeness,
 };
 use crate::{
     Attach, ExecutionError, Keys, List, Metadata, Operation, Put, reply::Writer, request::RAISED_MAX,
@@ -17,9 +17,9 @@ use core::mem;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::Applied};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Before each batch, leases that are over end until this many keys are deleted. The last one may exceed it. The rest
-/// ends before the next batches, so that no batch waits for long.
-const ENDED_KEYS_MAX: usize = 10_000;
+/// Before each batch, expired leases are revoked until this many keys are deleted. The last lease may exceed the limit.
+/// The others are left to later batches, which bounds the latency of a batch.
+const EXPIRED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.
 struct Execution<'a> {
@@ -45,7 +45,7 @@ impl Store {
         self.end_changes(start, execution.revision);
     }
 
-    /// Counts the revision if anything has changed since `start`.
+    /// Advances the revision if anything has changed since `start`.
     fn end_changes(&mut self, start: Position, revision: Revision) {
         if self.history.end() != start {
             self.revision = revision;
@@ -64,7 +64,7 @@ impl Store {
             match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::Put(put) => self.put(execution, put, writer)?,
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.hold(compares, writer)?;
+                    let held = self.all_hold(compares, writer)?;
                     let branch = if held { then } else { otherwise };
                     writer.branch(held, |writer| self.run(execution, branch, writer))?;
                 }
@@ -112,7 +112,7 @@ impl Store {
                     self.set_alarm(alarm, is_active).ok_or(ExecutionError::TooLarge)?;
                     writer.done();
                 }
-                read => self.read(read, Need::All, writer)?,
+                read => self.read(read, Completeness::Full, writer)?,
             }
         }
         Ok(())
@@ -130,7 +130,7 @@ impl Store {
         let kept = match (value, &before) {
             (Some(value), _) => value,
             (None, Some(entry)) => {
-                writer.take_room(entry.value.len())?;
+                writer.reserve_bytes(entry.value.len())?;
                 &*entry.value
             }
             (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
@@ -153,7 +153,7 @@ impl Store {
             && lease != LeaseId::NONE
         {
             self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
-            if !self.leases.has_room(lease, key) {
+            if !self.leases.can_attach(lease, key) {
                 return Err(ExecutionError::TooLarge);
             }
         }
@@ -174,8 +174,8 @@ impl Store {
         }
         // The same as `replace`, without another search for the key.
         let key = stored.clone();
-        if let Some(taking) = &mut self.taking {
-            taking.entries.keep(&key, || Some(entry.clone()));
+        if let Some(snapshotting) = &mut self.snapshotting {
+            snapshotting.entries.keep(&key, || Some(entry.clone()));
         }
         let lease = if let Attach::To(lease) = lease { lease } else { entry.metadata.lease };
         let metadata = Metadata { modified, version: entry.metadata.version + 1, lease, ..entry.metadata };
@@ -247,7 +247,7 @@ impl Store {
         Ok(())
     }
 
-    /// Takes back all changes from this position on.
+    /// Rolls back all changes from this position on.
     fn undo(&mut self, start: Position) {
         while self.history.end() != start {
             let change = self.history.pop();
@@ -290,18 +290,18 @@ impl Store {
     /// that chooses ids itself can have used it.
     fn new_lease(&mut self, at: &Applied) -> LeaseId {
         if self.leases.counter > 0 {
-            return self.leases.next_counted();
+            return self.leases.next_from_counter();
         }
         let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
         // More than 65536 grants in one batch share their numbers with those of the next index.
         (first..).map(LeaseId).find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
     }
 
-    /// Ends the leases whose time is over.
-    pub(super) fn end_leases(&mut self) {
+    /// Revokes expired leases.
+    pub(super) fn expire_leases(&mut self) {
         let mut keys = 0;
-        while keys < ENDED_KEYS_MAX
-            && let Some(lease) = self.leases.overdue(self.log_time)
+        while keys < EXPIRED_KEYS_MAX
+            && let Some(lease) = self.leases.next_expired(self.log_time)
         {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);

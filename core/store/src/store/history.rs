@@ -15,8 +15,8 @@ use iosdb_core::{Revision, service::hash_words};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Changes in one allocation, which is made at its final size.
-const PIECE: u64 = 1 << 7;
-/// Most changes that are retained, so that the distance between two of them has 32 bits.
+const CHUNK_SIZE: u64 = 1 << 7;
+/// Maximum number of retained changes, so that the distance between two fits into 32 bits.
 const CHANGES_MAX: u64 = u32::MAX as u64;
 /// Bytes that each change counts for, besides its key and the replaced value. Close to its real size, and part of the
 /// replicated behaviour: it decides when the history is compacted.
@@ -71,11 +71,11 @@ struct Links {
     steps: u32,
 }
 
-/// Neighbouring changes. Their links are apart from them, because each write reads and changes the links of an earlier
-/// one: those of many keys' latest changes fit into the processor's cache, the changes do not.
+/// Consecutive changes. The links are stored separately, because each write updates the links of an earlier change. The
+/// links of many keys' latest changes fit into the CPU cache; the changes do not.
 #[derive(Clone, Debug)]
-struct Piece {
-    /// `None` is no longer needed.
+struct Chunk {
+    /// `None` marks a freed change.
     changes: Vec<Option<Change>>,
     links: Vec<Links>,
 }
@@ -85,8 +85,8 @@ struct Piece {
 /// - `absent` has the keys that do not exist and have a retained change, with their latest one.
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// The changes from piece `base` on, each at its position modulo [`PIECE`].
-    pieces: VecDeque<Piece>,
+    /// The changes from chunk `base` on, each at its position modulo [`CHUNK_SIZE`].
+    chunks: VecDeque<Chunk>,
     base: u64,
     first: u64,
     end: u64,
@@ -101,7 +101,7 @@ pub(super) struct History {
 }
 
 /// The state of a key after a change.
-pub(super) enum After<'a> {
+pub(super) enum StateAfter<'a> {
     /// The key exists as it is in the store.
     Current,
     /// The key had this entry.
@@ -131,8 +131,8 @@ impl History {
     /// An empty history. Its first change gets this position, and nothing is known of revisions before `compacted`.
     pub fn new(Position(first): Position, compacted: Revision) -> Self {
         Self {
-            pieces: VecDeque::new(),
-            base: first / PIECE,
+            chunks: VecDeque::new(),
+            base: first / CHUNK_SIZE,
             first,
             end: first,
             compacted,
@@ -198,20 +198,20 @@ impl History {
     }
 
     fn in_memory(&self, Position(position): Position) -> Option<&Change> {
-        let piece = (position / PIECE).checked_sub(self.base)?;
-        self.pieces.get(piece as usize)?.changes.get((position % PIECE) as usize)?.as_ref()
+        let chunk = (position / CHUNK_SIZE).checked_sub(self.base)?;
+        self.chunks.get(chunk as usize)?.changes.get((position % CHUNK_SIZE) as usize)?.as_ref()
     }
 
     /// The links of a change between `first` and `end`.
     fn links(&self, Position(position): Position) -> &Links {
-        &self.pieces[(position / PIECE - self.base) as usize].links[(position % PIECE) as usize]
+        &self.chunks[(position / CHUNK_SIZE - self.base) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
     fn links_mut(&mut self, Position(position): Position) -> &mut Links {
-        &mut self.pieces[(position / PIECE - self.base) as usize].links[(position % PIECE) as usize]
+        &mut self.chunks[(position / CHUNK_SIZE - self.base) as usize].links[(position % CHUNK_SIZE) as usize]
     }
 
-    /// Reads the memory that the next change of a key accesses, given the key's latest change.
+    /// Prefetches the memory that the next change of a key accesses, given the key's latest change.
     pub fn anticipate(&self, latest: Position) -> u32 {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
@@ -239,17 +239,17 @@ impl History {
         let change = Change { revision, key, before, deletes };
         self.bytes += change.weight();
         self.fingerprint = self.fingerprint.wrapping_add(change.hash(self.end));
-        if self.pieces.len() as u64 + self.base <= self.end / PIECE {
-            // A restored history begins within a piece.
-            let (skipped, length) = ((self.end % PIECE) as usize, PIECE as usize);
-            let mut piece = Piece { changes: Vec::with_capacity(length), links: Vec::with_capacity(length) };
-            piece.changes.resize(skipped, None);
-            piece.links.resize(skipped, Links::default());
-            self.pieces.push_back(piece);
+        if self.chunks.len() as u64 + self.base <= self.end / CHUNK_SIZE {
+            // A restored history begins within a chunk.
+            let (skipped, length) = ((self.end % CHUNK_SIZE) as usize, CHUNK_SIZE as usize);
+            let mut chunk = Chunk { changes: Vec::with_capacity(length), links: Vec::with_capacity(length) };
+            chunk.changes.resize(skipped, None);
+            chunk.links.resize(skipped, Links::default());
+            self.chunks.push_back(chunk);
         }
-        let piece = self.pieces.back_mut().expect("there is the piece of this position");
-        piece.changes.push(Some(change));
-        piece.links.push(links);
+        let chunk = self.chunks.back_mut().expect("there is the piece of this position");
+        chunk.changes.push(Some(change));
+        chunk.links.push(links);
         self.end += 1;
     }
 
@@ -277,11 +277,11 @@ impl History {
 
     /// Removes the latest change.
     pub fn pop(&mut self) -> Change {
-        let piece = self.pieces.back_mut().expect("there is a change");
-        let change = piece.changes.pop().flatten().expect("there is a change");
-        let links = piece.links.pop().expect("each change has links");
-        if piece.changes.is_empty() {
-            self.pieces.pop_back();
+        let chunk = self.chunks.back_mut().expect("there is a change");
+        let change = chunk.changes.pop().flatten().expect("there is a change");
+        let links = chunk.links.pop().expect("each change has links");
+        if chunk.changes.is_empty() {
+            self.chunks.pop_back();
         }
         self.end -= 1;
         self.bytes -= change.weight();
@@ -313,12 +313,12 @@ impl History {
     }
 
     /// The state of its key after a retained change.
-    pub fn after(&self, position: Position, change: &Change) -> After<'_> {
+    pub fn after(&self, position: Position, change: &Change) -> StateAfter<'_> {
         let next = self.links(position).next;
         match self.get(Position(position.0 + u64::from(next))).map(|next| &next.before) {
-            _ if change.deletes => After::Absent,
-            Some(Some(entry)) if next != 0 => After::Replaced(entry),
-            _ => After::Current,
+            _ if change.deletes => StateAfter::Absent,
+            Some(Some(entry)) if next != 0 => StateAfter::Replaced(entry),
+            _ => StateAfter::Current,
         }
     }
 
@@ -368,11 +368,11 @@ impl History {
 
     fn free(&mut self) {
         while self.freed < self.pinned.unwrap_or(self.first) {
-            let index = (self.freed % PIECE) as usize;
-            self.pieces[0].changes[index] = None;
+            let index = (self.freed % CHUNK_SIZE) as usize;
+            self.chunks[0].changes[index] = None;
             self.freed += 1;
-            if self.freed.is_multiple_of(PIECE) {
-                self.pieces.pop_front();
+            if self.freed.is_multiple_of(CHUNK_SIZE) {
+                self.chunks.pop_front();
                 self.base += 1;
             }
         }

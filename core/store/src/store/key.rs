@@ -78,7 +78,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn keys_order_as_their_bytes_do_and_keep_them() {
+    fn keys_round_trip_and_sort_like_their_bytes() {
         let mut keys: Vec<Vec<u8>> = Vec::new();
         for byte in [0, 1, b'a', 0x7f, 0x80, 0xff] {
             for length in [0, 1, 7, 8, 9, 16, 22, 23, 24, 25, 40] {

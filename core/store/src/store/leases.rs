@@ -62,7 +62,7 @@ impl Leases {
     }
 
     /// Takes the next id from the counter, and skips those that clients have chosen.
-    pub fn next_counted(&mut self) -> LeaseId {
+    pub fn next_from_counter(&mut self) -> LeaseId {
         let lease = (self.counter..).map(LeaseId).find(|lease| !self.exists(*lease));
         let lease = lease.expect("there are fewer leases than numbers");
         self.counter = lease.0 + 1;
@@ -74,8 +74,8 @@ impl Leases {
         self.ends.first().map(|(end, _)| *end)
     }
 
-    /// The next lease whose time is over.
-    pub fn overdue(&self, log_time: Time) -> Option<LeaseId> {
+    /// The next expired lease.
+    pub fn next_expired(&self, log_time: Time) -> Option<LeaseId> {
         self.ends.first().filter(|(end, _)| *end <= log_time).map(|(_, lease)| *lease)
     }
 
@@ -83,7 +83,7 @@ impl Leases {
         self.leases.contains_key(&lease)
     }
 
-    /// The times of a lease that is not over.
+    /// The times of a lease that has not expired.
     pub fn expiry(&self, lease: LeaseId, log_time: Time) -> Option<Expiry> {
         self.leases.get(&lease).map(|lease| lease.expiry).filter(|expiry| expiry.end > log_time)
     }
@@ -94,7 +94,7 @@ impl Leases {
     }
 
     /// Whether this key may be attached to the lease, or is already. A watch gets the end of a lease in one message.
-    pub fn has_room(&self, lease: LeaseId, key: &[u8]) -> bool {
+    pub fn can_attach(&self, lease: LeaseId, key: &[u8]) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
         lease.deletion_bytes + deletion_bytes(key) <= DELETIONS_MAX || lease.keys.contains(&Key::new(key))
     }
@@ -108,7 +108,7 @@ impl Leases {
         LEASE_BYTES * self.leases.len() as u64
     }
 
-    /// All leases from this id on that are not over.
+    /// All leases from this id on that have not expired.
     pub fn from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
         let is_alive = move |(_, lease): &(&LeaseId, &Lease)| lease.expiry.end > log_time;
         self.leases.range(lease..).filter(is_alive).map(|(id, _)| *id)
@@ -123,7 +123,7 @@ impl Leases {
         assert!(before.is_none(), "lease {lease} is granted twice");
     }
 
-    /// Starts the time of a lease again. Returns its time to live, or `None` if it is over or does not exist.
+    /// Resets the TTL of a lease. Returns the TTL, or `None` if the lease has expired or does not exist.
     pub fn refresh(&mut self, lease: LeaseId, log_time: Time) -> Option<Span> {
         let before = self.expiry(lease, log_time)?;
         self.keep(lease);

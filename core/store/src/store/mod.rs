@@ -26,9 +26,9 @@ use core::mem;
 use entries::Entries;
 use history::{History, Position};
 use iosdb_core::{
-    Configuration, HISTORY_BYTES, LeaseId, Revision, Time,
+    Configuration, DEFAULT_HISTORY_BYTES, LeaseId, Revision, Time,
     backup::RestoredLeases,
-    message::{Alarm, Filled, Usage},
+    message::{Alarm, Usage, Utilization},
     service::{Access, Applied, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
 };
 use key::Key;
@@ -86,10 +86,10 @@ pub struct Store {
     /// The alarms that operators have raised, at most [`ALARMS_MAX`].
     alarms: BTreeSet<Alarm>,
     /// The snapshot in progress.
-    taking: Option<snapshot::Taking>,
+    snapshotting: Option<snapshot::SnapshotProgress>,
 }
 
-/// The value of a key, and what else is known of it.
+/// The value of a key, with its metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Entry {
     value: Box<[u8]>,
@@ -129,7 +129,7 @@ impl Store {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
-            history_bytes: HISTORY_BYTES,
+            history_bytes: DEFAULT_HISTORY_BYTES,
             revision: Revision(1),
             log_time: Time::ZERO,
             entries: Entries::default(),
@@ -139,7 +139,7 @@ impl Store {
             bytes: 0,
             reserved_bytes: 0,
             alarms: BTreeSet::new(),
-            taking: None,
+            snapshotting: None,
         }
     }
 
@@ -171,8 +171,8 @@ impl Store {
 
     /// Adds an entry for a key that must be absent.
     fn create(&mut self, key: Key, key_hash: u64, entry: Entry) {
-        if let Some(taking) = &mut self.taking {
-            taking.entries.keep(&key, || None);
+        if let Some(snapshotting) = &mut self.snapshotting {
+            snapshotting.entries.keep(&key, || None);
         }
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(&key);
@@ -181,15 +181,15 @@ impl Store {
         self.entries.insert(key, key_hash, entry);
     }
 
-    /// Replaces the entry of a key, or creates it. Returns the entry before.
+    /// Replaces the entry of a key, or creates it. Returns the previous entry.
     fn replace(&mut self, key: &Key, entry: Entry) -> Option<Entry> {
         let key_hash = xxh3_64(key.as_slice());
         let Some((_, found)) = self.entries.get_mut(key.as_slice(), key_hash) else {
             self.create(key.clone(), key_hash, entry);
             return None;
         };
-        if let Some(taking) = &mut self.taking {
-            taking.entries.keep(key, || Some(found.clone()));
+        if let Some(snapshotting) = &mut self.snapshotting {
+            snapshotting.entries.keep(key, || Some(found.clone()));
         }
         self.sum = self.sum.wrapping_add(entry.hash);
         self.bytes += entry.weight(key);
@@ -203,14 +203,14 @@ impl Store {
     /// Removes a key. Returns its entry.
     fn remove(&mut self, key: &Key) -> Option<Entry> {
         let entry = self.entries.remove(key)?;
-        if let Some(taking) = &mut self.taking {
-            taking.entries.keep(key, || Some(entry.clone()));
+        if let Some(snapshotting) = &mut self.snapshotting {
+            snapshotting.entries.keep(key, || Some(entry.clone()));
         }
         self.forget(key, &entry, LeaseId::NONE);
         Some(entry)
     }
 
-    /// Takes an entry that is no longer current out of all sums, and moves its key to another lease.
+    /// Subtracts a replaced entry from all sums, and moves its key to another lease.
     fn forget(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.sum = self.sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);
@@ -241,11 +241,11 @@ impl Service for Store {
 
     fn advance(&mut self, at: &Applied) {
         self.log_time = at.log_time;
-        self.end_leases();
+        self.expire_leases();
     }
 
     fn next_expiry(&self) -> Option<Time> {
-        // Leases that are over may wait for the next batch, because one batch ends only some of them.
+        // Expired leases may wait for the next batch, because one batch ends only some of them.
         self.leases.next_end().map(|end| end.max(self.log_time))
     }
 
@@ -270,8 +270,8 @@ impl Service for Store {
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
-        within(self.limits.request, request)?;
-        let needed = request::check(request).map_err(|bad| RequestError::Invalid(bad.to_string()))?;
+        check_length(self.limits.request, request)?;
+        let needed = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
         if access == Access::Read && needed == Access::Write {
             return Err(RequestError::Invalid("a read cannot write".to_string()));
         }
@@ -288,7 +288,7 @@ impl Service for Store {
         let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
             return Err(RequestError::Invalid("the bytes are not a watch of the store".to_string()));
         };
-        within(self.limits.key, keys.longest())?;
+        check_length(self.limits.key, keys.longest())?;
         let end = match keys {
             Keys::One(key) => Some([key, b"\0"].concat()),
             Keys::Between(_, end) => Some(end.to_vec()),
@@ -312,8 +312,8 @@ impl Service for Store {
     fn usage(&self) -> Usage {
         let quota = if self.limits.state == u64::MAX { 0 } else { self.limits.state };
         Usage {
-            state: Filled { used: self.bytes(), limit: quota },
-            history: Filled { used: self.history.bytes(), limit: self.history_bytes },
+            state: Utilization { used: self.bytes(), limit: quota },
+            history: Utilization { used: self.history.bytes(), limit: self.history_bytes },
             keys: self.len() as u64,
             leases: self.leases.count() as u64,
             alarms: self.alarms.iter().copied().collect(),
@@ -324,9 +324,9 @@ impl Service for Store {
         self.history.compacted()
     }
 
-    fn changes_after(&self, revision: Revision, see: &mut dyn FnMut(Revision, &[u8])) {
+    fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
         for (_, change) in self.history.range(self.history.first_at(revision.next())..self.history.end()) {
-            see(change.revision, change.key.as_slice());
+            visit(change.revision, change.key.as_slice());
         }
     }
 
@@ -373,11 +373,11 @@ impl Service for Store {
 impl Store {
     fn check_sizes(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         for operation in operations.items() {
-            within(self.limits.key, operation.key().unwrap_or_default())?;
-            within(self.limits.value, operation.value().unwrap_or_default())?;
+            check_length(self.limits.key, operation.key().unwrap_or_default())?;
+            check_length(self.limits.value, operation.value().unwrap_or_default())?;
             if let Operation::If { compares, then, otherwise } = operation {
                 for compare in compares.items() {
-                    within(self.limits.key, compare.keys.longest())?;
+                    check_length(self.limits.key, compare.keys.longest())?;
                 }
                 self.check_sizes(then)?;
                 self.check_sizes(otherwise)?;
@@ -387,7 +387,7 @@ impl Store {
     }
 }
 
-fn within(limit: usize, part: &[u8]) -> Result<(), RequestError> {
+fn check_length(limit: usize, part: &[u8]) -> Result<(), RequestError> {
     if part.len() > limit {
         return Err(RequestError::TooLarge { limit: limit as u64, actual: part.len() as u64 });
     }

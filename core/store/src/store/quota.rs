@@ -8,7 +8,8 @@
 //!   not depend on the rest of the state, because writes that were admitted together may exceed the quota by far.
 //!
 //! A request is judged by the state at its admission, and may do something else when it is executed. So the first two
-//! kinds end at a ceiling. Above it, both branches of a transaction count, and a deletion pays for no put.
+//! kinds are only admitted below a ceiling. Above it, both branches of a transaction count, and deletions do not offset
+//! puts.
 
 use super::{ENTRY_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
 use crate::{Attach, List, Operation, Put, reply::Writer};
@@ -23,7 +24,7 @@ const RESERVED_ENTRY_MAX: usize = 512;
 const RESERVE_MIN: u64 = 256 << 10;
 /// The ceiling is a quarter above the quota, and at least this many bytes: as many as a leader queues.
 const HEADROOM_MIN: u64 = 64 << 20;
-/// A deletion pays with at most this many of its keys, which bounds the time of the check.
+/// A deletion is credited with at most this many keys, which bounds the time of the check.
 const DELETED_KEYS_MAX: usize = 128;
 
 /// What a request does to the size of the state, in bytes.
@@ -84,7 +85,7 @@ impl Store {
                     growth.freed += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.hold(compares, writer).ok().filter(|_| predicts);
+                    let held = self.all_hold(compares, writer).ok().filter(|_| predicts);
                     for (branch, condition) in [(then, true), (otherwise, false)] {
                         if held.is_none_or(|held| held == condition) {
                             self.estimate(branch, predicts, growth, writer);
@@ -102,7 +103,7 @@ impl Store {
         }
     }
 
-    /// Refuses what an operator's alarm forbids, by the rules of etcd.
+    /// Refuses operations that an active alarm forbids, by the rules of etcd.
     pub(super) fn check_alarms(&self, operations: List<'_, Operation<'_>>) -> Result<(), RequestError> {
         let mut kinds = self.alarms.iter().map(|alarm| alarm.kind);
         kinds.find(|kind| forbids(*kind, operations)).map_or(Ok(()), |kind| Err(RequestError::Alarm(kind)))

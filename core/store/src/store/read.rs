@@ -9,17 +9,17 @@ use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
 use iosdb_core::Revision;
 
-/// Maximum number of keys that one range visits. The reply then says where to go on, so that others do not wait behind
-/// a long read.
+/// Maximum number of keys that one range visits. The reply then names the key at which to continue, so that others do
+/// not wait behind a long read.
 pub const VISITED_MAX: usize = 10_000;
 
-/// Whether a result must be whole.
+/// Whether a result may be paginated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
-    /// The client goes on where the reply ends.
-    Some,
-    /// The request writes, so the client cannot go on later in the same state.
-    All,
+pub(super) enum Completeness {
+    /// The client requests the next page.
+    Partial,
+    /// The request writes, so the client cannot read a further page in the same state.
+    Full,
 }
 
 impl Store {
@@ -32,10 +32,10 @@ impl Store {
         for operation in operations {
             match operation.ok_or(ExecutionError::Malformed)? {
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.hold(compares, writer)?;
+                    let held = self.all_hold(compares, writer)?;
                     writer.branch(held, |writer| self.read_all(if held { then } else { otherwise }, writer))?;
                 }
-                operation => self.read(operation, Need::Some, writer)?,
+                operation => self.read(operation, Completeness::Partial, writer)?,
             }
         }
         Ok(())
@@ -45,11 +45,11 @@ impl Store {
     pub(super) fn read(
         &self,
         operation: Operation<'_>,
-        need: Need,
+        completeness: Completeness,
         writer: &mut Writer<'_>,
     ) -> Result<(), ExecutionError> {
         match operation {
-            Operation::Range(range) => self.range(&range, need, writer),
+            Operation::Range(range) => self.range(&range, completeness, writer),
             Operation::ShowLease { lease, keys } => {
                 let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                 let left = expiry.end.since(self.log_time);
@@ -65,7 +65,7 @@ impl Store {
     }
 
     /// Whether all these conditions held before the request that is being executed.
-    pub(super) fn hold(
+    pub(super) fn all_hold(
         &self,
         compares: List<'_, Compare<'_>>,
         writer: &mut Writer<'_>,
@@ -91,7 +91,12 @@ impl Store {
         Ok(!is_empty || compares(compare, &Metadata::default(), None))
     }
 
-    fn range(&self, range: &Range<'_>, need: Need, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
+    fn range(
+        &self,
+        range: &Range<'_>,
+        completeness: Completeness,
+        writer: &mut Writer<'_>,
+    ) -> Result<(), ExecutionError> {
         let at = match range.at {
             Revision(0) => Revision(u64::MAX),
             Range::NEGATIVE => return Err(ExecutionError::Compacted(self.history.compacted())),
@@ -110,7 +115,7 @@ impl Store {
         }
         let visited_max = if range.part == Part::Count { REQUEST_VISITED_MAX } else { VISITED_MAX };
         for (visited, (key, entry)) in self.entries_at(range.keys, at).enumerate() {
-            let entry = entry.filter(|entry| is_wanted(range, &entry.metadata));
+            let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
             let is_limit = entry.is_some() && found.count() == u64::from(range.limit);
             let may_visit = !is_limit && visited < visited_max && found.visit().is_ok();
             let is_taken = may_visit
@@ -123,7 +128,7 @@ impl Store {
                     (Some(entry), part) => found.push(pair(key, entry, part)).is_ok(),
                 };
             if !is_taken {
-                if !is_limit && need == Need::All {
+                if !is_limit && completeness == Completeness::Full {
                     return Err(ExecutionError::TooLarge);
                 }
                 found.end(true, key.as_slice());
@@ -134,12 +139,12 @@ impl Store {
         Ok(())
     }
 
-    /// A range in another order than that of its keys. It cannot be read in pieces.
+    /// A range in another order than that of its keys. It cannot be paginated.
     fn sorted(&self, range: &Range<'_>, at: Revision, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, at) {
             writer.visit()?;
-            entries.extend(entry.filter(|entry| is_wanted(range, &entry.metadata)).map(|entry| (key, entry)));
+            entries.extend(entry.filter(|entry| passes_filters(range, &entry.metadata)).map(|entry| (key, entry)));
         }
         // The sort is stable, so ties stay in the order of their keys in both directions.
         let Order { by, descending } = range.order;
@@ -165,7 +170,7 @@ impl Store {
     ) -> impl Iterator<Item = (&'s Key, Option<&'s Entry>)> {
         let from = Key::new(keys.first());
         let mut current = self.entries.range(Bound::Included(&from)).peekable();
-        // The current state needs no look at keys that do not exist any more.
+        // A read of the current state skips deleted keys.
         let is_past = at < self.history.latest();
         let mut absent = self.history.absent(Bound::Included(&from)).take_while(move |_| is_past).peekable();
         let entries = core::iter::from_fn(move || {
@@ -192,7 +197,7 @@ fn pair<'a>(key: &'a Key, entry: &'a Entry, part: Part) -> super::Pair<'a> {
     if part == Part::Keys { crate::Pair { value: b"", ..pair } } else { pair }
 }
 
-fn is_wanted(range: &Range<'_>, metadata: &Metadata) -> bool {
+fn passes_filters(range: &Range<'_>, metadata: &Metadata) -> bool {
     let within = |(first, last): (Revision, Revision), revision| first <= revision && revision <= last;
     within(range.modified, metadata.modified) && within(range.created, metadata.created)
 }

@@ -4,23 +4,22 @@ use super::{Entry, History, Position, Store, leases::Expiry};
 use crate::Metadata;
 use alloc::vec::Vec;
 use core::ops::Bound;
-use iosdb_core::{LeaseId, Revision, Time, backup::RestoredLeases, service::COUNT_MAX};
+use iosdb_core::{LeaseId, Revision, Time, backup::RestoredLeases, service::SNAPSHOT_COUNTER_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Store {
-    /// The leases that are not over, in the order of their ids.
+    /// The leases that have not expired, in the order of their ids.
     pub fn leases(&self) -> impl Iterator<Item = LeaseId> {
         self.leases.from(LeaseId::NONE, self.log_time)
     }
 
-    /// Drops the history, the alarms, and the leases that are over or not wanted. Returns the highest revision or
-    /// counted lease id.
+    /// Drops the history, the alarms, and expired or unwanted leases. Returns the highest revision or counted lease id.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
         // A backup has no history, but its entries still name their changes. No new change may get such a position.
         let changes = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
-        let end = changes.filter(|change| *change < COUNT_MAX).max().map_or(0, |last| last + 1);
+        let end = changes.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
         let until = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
-        while let Some(lease) = self.leases.overdue(until) {
+        while let Some(lease) = self.leases.next_expired(until) {
             for key in self.leases.end(lease).unwrap_or_default() {
                 self.remove(&key);
             }
@@ -37,7 +36,7 @@ impl Store {
         self.leases.counter = first;
         let old: Vec<LeaseId> = self.leases().collect();
         // All ids are taken before the first lease ends, so none is that of an old lease.
-        let new: Vec<LeaseId> = old.iter().map(|_| self.leases.next_counted()).collect();
+        let new: Vec<LeaseId> = old.iter().map(|_| self.leases.next_from_counter()).collect();
         for (old, lease) in old.into_iter().zip(new) {
             let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("it is not over");
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });

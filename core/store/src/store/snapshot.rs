@@ -24,7 +24,7 @@ use core::ops::{Bound, Range};
 use iosdb_core::{
     LeaseId, Revision, Span, Time,
     message::Alarm,
-    service::{COUNT_MAX, Capture, Captured},
+    service::{Capture, Captured, SNAPSHOT_COUNTER_MAX},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -46,17 +46,17 @@ pub(crate) fn is_change(part: &[u8]) -> bool {
 
 /// The progress of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Taking {
+pub(super) struct SnapshotProgress {
     /// The first part, until it is taken.
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
     /// The changes that are not taken yet.
     changes: Range<Position>,
-    stage: Stage,
+    stage: SnapshotStage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum SnapshotStage {
     Leases,
     Entries,
     Changes,
@@ -74,37 +74,38 @@ impl Store {
             self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
         }
         let entries = Capture::begin();
-        self.taking = Some(Taking { head: Some(head), entries, changes: first..end, stage: Stage::Leases });
+        self.snapshotting =
+            Some(SnapshotProgress { head: Some(head), entries, changes: first..end, stage: SnapshotStage::Leases });
     }
 
     pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
-        let Some(taking) = &mut self.taking else { return Captured::End };
-        if let Some(head) = taking.head.take() {
+        let Some(snapshotting) = &mut self.snapshotting else { return Captured::End };
+        if let Some(head) = snapshotting.head.take() {
             part.extend_from_slice(&head);
             return Captured::Taken;
         }
-        let (captured, next) = match taking.stage {
-            Stage::Leases => {
+        let (captured, next) = match snapshotting.stage {
+            SnapshotStage::Leases => {
                 let take = |lease: LeaseId, expiry: Expiry| {
                     part.push(LEASE);
                     push_words(part, [lease.0, expiry.ttl.0, expiry.end.0]);
                 };
-                (self.leases.snapshot_next(take), Stage::Entries)
+                (self.leases.snapshot_next(take), SnapshotStage::Entries)
             }
-            Stage::Entries => {
+            SnapshotStage::Entries => {
                 let first = |from: Bound<&Key>| self.entries.range(from).next();
                 let take = |key: &Key, entry: &Entry| {
                     part.push(ENTRY);
                     encode_entry(part, key, entry);
                 };
-                (taking.entries.step(first, take), Stage::Changes)
+                (snapshotting.entries.step(first, take), SnapshotStage::Changes)
             }
-            Stage::Changes => {
-                let Some((_, change)) = self.history.range(taking.changes.clone()).next() else {
+            SnapshotStage::Changes => {
+                let Some((_, change)) = self.history.range(snapshotting.changes.clone()).next() else {
                     self.end_snapshot();
                     return Captured::End;
                 };
-                taking.changes.start.0 += 1;
+                snapshotting.changes.start.0 += 1;
                 encode_change(part, change);
                 return Captured::Taken;
             }
@@ -112,12 +113,12 @@ impl Store {
         if captured != Captured::End {
             return captured;
         }
-        taking.stage = next;
-        Captured::Passed
+        snapshotting.stage = next;
+        Captured::Skipped
     }
 
     pub(super) fn end_snapshot(&mut self) {
-        self.taking = None;
+        self.snapshotting = None;
         self.leases.snapshot_end();
         self.history.unpin();
     }
@@ -125,7 +126,7 @@ impl Store {
     /// Restores one part. Returns `None` if no store can have written it.
     pub(super) fn restore_part(&mut self, part: &[u8]) -> Option<()> {
         let mut part = Cursor::new(part);
-        let count = |part: &mut Cursor<'_>| part.u64().filter(|count| *count <= COUNT_MAX);
+        let count = |part: &mut Cursor<'_>| part.u64().filter(|count| *count <= SNAPSHOT_COUNTER_MAX);
         match part.u8()? {
             HEAD => {
                 let (revision, log_time) = (Revision(count(&mut part)?), Time(count(&mut part)?));
@@ -164,8 +165,8 @@ impl Store {
                 let (revision, deletes) = (Revision(count(&mut part)?), part.flag()?);
                 let key = part.bytes()?;
                 let before = if part.flag()? { Some(decode_value(xxh3_64(key), &mut part)?) } else { None };
-                let is_whole = part.is_empty() && revision <= self.revision;
-                (is_whole && self.history.restore(revision, Key::new(key), before, deletes)).then_some(())
+                let is_valid = part.is_empty() && revision <= self.revision;
+                (is_valid && self.history.restore(revision, Key::new(key), before, deletes)).then_some(())
             }
             _ => None,
         }
@@ -195,7 +196,7 @@ fn encode_change(part: &mut Vec<u8>, change: &Change) {
 }
 
 fn decode_value(key_hash: u64, part: &mut Cursor<'_>) -> Option<Entry> {
-    let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= COUNT_MAX)?;
+    let metadata = Metadata::decode(part).filter(|metadata| metadata.version <= SNAPSHOT_COUNTER_MAX)?;
     let change = Position(part.u64()?);
     Some(Entry::new(key_hash, Box::from(part.rest()), metadata, change))
 }

@@ -20,13 +20,13 @@ const TOO_LARGE: &str = "refused: the request concerns too many keys or bytes at
 
 /// A store, and the position of its next request in the log.
 #[derive(Default)]
-pub(super) struct Rig {
+pub(super) struct Harness {
     pub store: Store,
     pub index: u64,
     pub log_time: Time,
 }
 
-impl Rig {
+impl Harness {
     /// Applies a request as a batch of its own, and checks what must hold after any request.
     pub fn raw(&mut self, request: &[u8]) -> Vec<u8> {
         self.index += 1;
@@ -38,7 +38,7 @@ impl Rig {
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
             // A snapshot in progress may have kept entries that were changed for a moment.
-            assert!(before.taking.is_some() || self.store == before, "a refused request changes nothing");
+            assert!(before.snapshotting.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
         assert_eq!(self.store.fingerprint(), self.store.fingerprint_from_scratch());
@@ -127,47 +127,47 @@ fn at(revision: u64) -> Operation<'static> {
 }
 
 #[test]
-fn revisions_and_versions_tell_a_keys_history() {
-    let mut rig = Rig::default();
-    rig.check(&[GET], 1, "0");
-    rig.check(&[put(b"k", b"1")], 2, "ok");
-    rig.check(&[put(b"other", b"1")], 3, "ok");
+fn revisions_and_versions_track_writes() {
+    let mut harness = Harness::default();
+    harness.check(&[GET], 1, "0");
+    harness.check(&[put(b"k", b"1")], 2, "ok");
+    harness.check(&[put(b"other", b"1")], 3, "ok");
     // Writing the current value again counts as a write.
-    rig.check(&[put(b"k", b"1")], 4, "ok");
-    rig.check(&[GET], 4, "k=1@2.4.2");
-    rig.check(&[DELETE], 5, "deleted 1");
-    rig.check(&[DELETE], 5, "deleted 0");
+    harness.check(&[put(b"k", b"1")], 4, "ok");
+    harness.check(&[GET], 4, "k=1@2.4.2");
+    harness.check(&[DELETE], 5, "deleted 1");
+    harness.check(&[DELETE], 5, "deleted 0");
     // A key that is deleted and put again starts anew.
-    rig.check(&[put(b"k", b"")], 6, "ok");
-    rig.check(&[GET, Operation::count(Keys::ALL)], 6, "k=@6.6.1; 2");
+    harness.check(&[put(b"k", b"")], 6, "ok");
+    harness.check(&[GET, Operation::count(Keys::ALL)], 6, "k=@6.6.1; 2");
 }
 
 #[test]
-fn a_request_takes_effect_as_a_whole_or_not_at_all() {
-    let mut rig = Rig::default();
-    rig.check(&[GET, put(b"k", b"1"), GET, put(b"l", b"2"), ALL], 2, "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1");
+fn request_is_atomic() {
+    let mut harness = Harness::default();
+    harness.check(&[GET, put(b"k", b"1"), GET, put(b"l", b"2"), ALL], 2, "0; ok; k=1@2.2.1; ok; k=1@2.2.1 l=2@2.2.1");
     let twice = "refused: the request writes \"k\" twice";
-    rig.check(&[put(b"k", b"3"), put(b"l", b"3"), put(b"k", b"4")], 2, twice);
-    rig.check(&[put(b"k", b"3"), DELETE], 2, twice);
-    rig.check(&[DELETE, put(b"k", b"3")], 2, twice);
-    rig.check(
+    harness.check(&[put(b"k", b"3"), put(b"l", b"3"), put(b"k", b"4")], 2, twice);
+    harness.check(&[put(b"k", b"3"), DELETE], 2, twice);
+    harness.check(&[DELETE, put(b"k", b"3")], 2, twice);
+    harness.check(
         &[put(b"new", b""), Operation::Increment { key: b"new", by: 1 }],
         2,
         "refused: the value of \"new\" is not a whole number of 64 bits",
     );
     // The second deletion finds nothing.
-    rig.check(&[DELETE, DELETE], 3, "deleted 1; deleted 0");
-    rig.check(
+    harness.check(&[DELETE, DELETE], 3, "deleted 1; deleted 0");
+    harness.check(
         &[put(b"m", b"1"), put(b"k", b"1"), Operation::put(b"m", b"")],
         3,
         "refused: the request writes \"m\" twice",
     );
-    rig.check(&[ALL], 3, "l=2@2.2.1");
+    harness.check(&[ALL], 3, "l=2@2.2.1");
 }
 
 #[test]
 fn a_transaction_executes_one_of_its_branches() {
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     let swap = |expected: Compare<'_>, value: &[u8]| {
         let (compares, then) = (encode_list(&[expected]), encode_list(&[put(b"k", value)]));
         let otherwise = encode_list(&[GET]);
@@ -190,57 +190,57 @@ fn a_transaction_executes_one_of_its_branches() {
         (compare(Relation::Equal, Target::Lease(LeaseId::NONE)), "true(ok)"),
         (Compare { keys: Keys::ALL, relation: Relation::Greater, target: Target::Version(4) }, "false(k=1@2.5.4)"),
     ] {
-        assert_eq!(show(&rig.raw(&swap(compare, b"1"))), result, "{compare:?}");
+        assert_eq!(show(&harness.raw(&swap(compare, b"1"))), result, "{compare:?}");
     }
     // Conditions see the state before the request, whatever it has written until then.
     let (compares, then) = (encode_list(&[Compare::absent(b"new")]), encode_list(&[put(b"l", b"1")]));
     let nested = Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") };
-    rig.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
-    rig.check(&[DELETE, nested], 7, "deleted 1; false()");
+    harness.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
+    harness.check(&[DELETE, nested], 7, "deleted 1; false()");
 }
 
 #[test]
-fn writes_may_keep_what_there_is_and_return_it() {
-    let mut rig = Rig::default();
+fn put_can_keep_value_or_lease_and_return_previous_entry() {
+    let mut harness = Harness::default();
     let lease = LeaseId(7);
-    rig.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
+    harness.check(&[Operation::Grant { lease, ttl: Span::secs(1) }], 1, "lease 7 1s");
     let full = Put { key: b"k", value: Some(b"1"), lease: Attach::To(lease), previous: true };
     let keep = |value, lease| Operation::Put(Put { value, lease, ..full });
-    rig.check(&[keep(None, Attach::To(lease))], 1, "refused: \"k\" does not exist");
-    rig.check(&[keep(Some(b"1"), Attach::Keep)], 1, "refused: \"k\" does not exist");
-    rig.check(&[Operation::Put(full)], 2, "ok");
-    rig.check(&[keep(Some(b"2"), Attach::Keep)], 3, "ok k=1@2.2.1^7");
-    rig.check(&[keep(None, Attach::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
-    rig.check(&[GET], 4, "k=2@2.4.3");
+    harness.check(&[keep(None, Attach::To(lease))], 1, "refused: \"k\" does not exist");
+    harness.check(&[keep(Some(b"1"), Attach::Keep)], 1, "refused: \"k\" does not exist");
+    harness.check(&[Operation::Put(full)], 2, "ok");
+    harness.check(&[keep(Some(b"2"), Attach::Keep)], 3, "ok k=1@2.2.1^7");
+    harness.check(&[keep(None, Attach::To(LeaseId::NONE))], 4, "ok k=2@2.3.2^7");
+    harness.check(&[GET], 4, "k=2@2.4.3");
     let delete = Operation::Delete { keys: Keys::ALL, limit: 1, previous: true };
-    rig.check(&[put(b"a", b"1")], 5, "ok");
-    rig.check(&[delete], 6, "deleted a=1@5.5.1 more from k");
-    rig.check(&[delete], 7, "deleted k=2@2.4.3");
+    harness.check(&[put(b"a", b"1")], 5, "ok");
+    harness.check(&[delete], 6, "deleted a=1@5.5.1 more from k");
+    harness.check(&[delete], 7, "deleted k=2@2.4.3");
 }
 
 #[test]
-fn numbers_are_added_to_and_sequential_keys_are_unique() {
-    let mut rig = Rig::default();
+fn increment_adds_and_sequential_keys_are_unique() {
+    let mut harness = Harness::default();
     let add = |by| Operation::Increment { key: b"k", by };
-    rig.check(&[add(5)], 2, "5");
-    rig.check(&[add(-7)], 3, "-2");
-    rig.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
-    rig.check(&[add(1)], 4, "refused: the sum for \"k\" is beyond 64 bits");
-    rig.check(&[put(b"k", b"1.5")], 5, "ok");
-    rig.check(&[add(1)], 5, "refused: the value of \"k\" is not a whole number of 64 bits");
+    harness.check(&[add(5)], 2, "5");
+    harness.check(&[add(-7)], 3, "-2");
+    harness.check(&[put(b"k", b"9223372036854775807")], 4, "ok");
+    harness.check(&[add(1)], 4, "refused: the sum for \"k\" is beyond 64 bits");
+    harness.check(&[put(b"k", b"1.5")], 5, "ok");
+    harness.check(&[add(1)], 5, "refused: the value of \"k\" is not a whole number of 64 bits");
     let next = Operation::PutSequential { prefix: b"q/", value: b"", lease: LeaseId::NONE };
-    rig.check(&[next, next], 6, "q/00000000000000060001; q/00000000000000060002");
+    harness.check(&[next, next], 6, "q/00000000000000060001; q/00000000000000060002");
 }
 
 #[test]
 fn a_range_is_limited_ordered_and_filtered() {
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     for (key, value) in
         [(&b"b"[..], b"3"), (b"", b"2"), (b"ab", b"1"), (b"a", b"4"), (b"a\xff", b"0"), (b"a\xff\xff", b"9")]
     {
-        rig.run(&[put(key, value)]);
+        harness.run(&[put(key, value)]);
     }
-    rig.run(&[put(b"ab", b"5")]);
+    harness.run(&[put(b"ab", b"5")]);
     fn keys(range: Range<'_>) -> Operation<'_> {
         Operation::Range(Range { part: Part::Keys, ..range })
     }
@@ -269,35 +269,35 @@ fn a_range_is_limited_ordered_and_filtered() {
             "a\\xff\\xff=@7.7.1 a\\xff=@6.6.1 ab=@4.8.2 a=@5.5.1",
         ),
     ] {
-        assert_eq!(rig.one(keys(range)), result, "{range:?}");
+        assert_eq!(harness.one(keys(range)), result, "{range:?}");
         let count = Operation::Range(Range { part: Part::Count, ..range });
-        assert!(rig.one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
+        assert!(harness.one(count).starts_with(&format!("{}", result.matches('@').count())), "{range:?}");
     }
     assert_eq!(Keys::with_prefix(b"\xff\xff", b"", &mut Vec::new()), Keys::From(b"\xff\xff"));
     assert_eq!(Keys::with_prefix(b"a\xff", b"b", &mut Vec::new()), Keys::Between(b"b", b"b"));
 }
 
 #[test]
-fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
-    let mut rig = Rig::default();
+fn long_range_is_paginated_at_one_revision() {
+    let mut harness = Harness::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<String> = (0..20).map(|key| format!("k{key:02}")).collect();
     for key in &keys {
-        rig.run(&[put(key.as_bytes(), &value)]);
+        harness.run(&[put(key.as_bytes(), &value)]);
     }
     let mut pages = |range: Range<'_>| {
         let mut request = encode(&[Operation::Range(range)]).unwrap();
         let (mut pages, mut found) = (0, Vec::new());
         loop {
             let mut reply = Vec::new();
-            rig.store.query(&request, &mut reply);
-            let revision = rig.store.revision();
+            harness.store.query(&request, &mut reply);
+            let revision = harness.store.revision();
             let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { panic!("{}", show(&reply)) };
             let [OperationReply::Found(page)] = &outcomes[..] else { panic!("{outcomes:?}") };
             found.extend(page.pairs.items().map(|pair| String::from_utf8_lossy(pair.key).into_owned()));
             pages += 1;
             // Changes between two pages are not seen.
-            rig.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
+            harness.run(&[Operation::delete(b"k19"), put(format!("k05{pages}").as_bytes(), b"")]);
             match next_page(&request, revision, &reply) {
                 Some(next) => request = next,
                 None => return (pages, found),
@@ -308,102 +308,107 @@ fn a_reply_is_bounded_and_a_long_range_is_read_to_its_end_in_one_state() {
     let (count, found) = pages(Range { limit: 12, ..Range::new(Keys::ALL) });
     assert_eq!((count, found.len()), (2, 12), "a limit is for all pages");
 
-    assert_eq!(show(&rig.run(&[put(b"z", b""), ALL])), TOO_LARGE);
-    assert_eq!(rig.store.get(b"z"), None);
+    assert_eq!(show(&harness.run(&[put(b"z", b""), ALL])), TOO_LARGE);
+    assert_eq!(harness.store.get(b"z"), None);
     for key in 0..=read::VISITED_MAX as u32 {
-        let at = Applied { index: Index(rig.index), position: key, log_time: Time::ZERO, caller: Default::default() };
-        rig.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
+        let at =
+            Applied { index: Index(harness.index), position: key, log_time: Time::ZERO, caller: Default::default() };
+        harness.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
     }
     let mut reply = Vec::new();
     let few = Range { keys: Keys::Between(b"", b"a"), modified: (Revision(0), Revision(1)), ..Range::new(Keys::ALL) };
-    rig.store.query(&encode(&[Operation::Range(few)]).unwrap(), &mut reply);
+    harness.store.query(&encode(&[Operation::Range(few)]).unwrap(), &mut reply);
     assert_eq!(show(&reply), "0 more from \\x00\\x00\\'\\x10", "visiting keys has a limit, too");
 }
 
 #[test]
 fn old_revisions_are_read_until_they_are_compacted() {
-    let mut rig = Rig::default();
-    rig.run(&[put(b"a", b"1"), put(b"b", b"1")]);
-    rig.run(&[put(b"a", b"2")]);
-    rig.run(&[Operation::delete(b"b"), put(b"c", b"1")]);
-    rig.run(&[put(b"b", b"2")]);
+    let mut harness = Harness::default();
+    harness.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    harness.run(&[put(b"a", b"2")]);
+    harness.run(&[Operation::delete(b"b"), put(b"c", b"1")]);
+    harness.run(&[put(b"b", b"2")]);
     let states =
         ["0", "a=1@2.2.1 b=1@2.2.1", "a=2@2.3.2 b=1@2.2.1", "a=2@2.3.2 c=1@4.4.1", "a=2@2.3.2 b=2@5.5.1 c=1@4.4.1"];
     for (revision, state) in (1..).zip(states) {
-        assert_eq!(rig.one(at(revision)), state);
+        assert_eq!(harness.one(at(revision)), state);
     }
-    assert_eq!(rig.one(at(6)), "refused: that revision is in the future; the current one is 5");
-    assert_eq!(rig.one(Operation::Compact { revision: Revision(3) }), "done");
-    assert_eq!(rig.one(at(2)), "refused: that revision is compacted; the oldest one that can be read is 3");
+    assert_eq!(harness.one(at(6)), "refused: that revision is in the future; the current one is 5");
+    assert_eq!(harness.one(Operation::Compact { revision: Revision(3) }), "done");
+    assert_eq!(harness.one(at(2)), "refused: that revision is compacted; the oldest one that can be read is 3");
     for (revision, state) in (1..).zip(states).skip(2) {
-        assert_eq!(rig.one(at(revision)), state);
+        assert_eq!(harness.one(at(revision)), state);
     }
-    assert!(rig.one(Operation::Compact { revision: Revision(3) }).starts_with("refused: that revision is compacted"));
     assert!(
-        rig.one(Operation::Compact { revision: Revision(6) }).starts_with("refused: that revision is in the future")
+        harness.one(Operation::Compact { revision: Revision(3) }).starts_with("refused: that revision is compacted")
+    );
+    assert!(
+        harness
+            .one(Operation::Compact { revision: Revision(6) })
+            .starts_with("refused: that revision is in the future")
     );
     // Above this, the next revision could not be counted, and every replica would stop.
     let endless = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
     assert_eq!(check(&endless), Err(BadRequest::TooHigh));
-    assert_eq!(show(&rig.raw(&endless)), "refused: the bytes are not a request of the store");
-    rig.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
-    rig.check(&[put(b"d", b"1")], 101, "ok");
-    assert_eq!(rig.one(at(50)), states[4]);
+    assert_eq!(show(&harness.raw(&endless)), "refused: the bytes are not a request of the store");
+    harness.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
+    harness.check(&[put(b"d", b"1")], 101, "ok");
+    assert_eq!(harness.one(at(50)), states[4]);
 }
 
 #[test]
 fn the_history_is_compacted_when_it_is_too_large() {
-    let mut rig = Rig { store: Store { history_bytes: 10_000, ..Store::default() }, ..Rig::default() };
+    let mut harness = Harness { store: Store { history_bytes: 10_000, ..Store::default() }, ..Harness::default() };
     for nth in 0..1000_u32 {
-        rig.run(&[put(format!("{}", nth % 10).as_bytes(), &[b'v'; 100])]);
+        harness.run(&[put(format!("{}", nth % 10).as_bytes(), &[b'v'; 100])]);
     }
-    let compacted = rig.store.history.compacted();
+    let compacted = harness.store.history.compacted();
     assert!((Revision(950)..Revision(970)).contains(&compacted), "{compacted}");
-    rig.run(&[put(b"large", &[b'v'; 20_000])]);
-    rig.run(&[put(b"large", b"small")]);
-    assert_eq!(rig.store.history.compacted(), rig.store.revision(), "the latest revision stays");
+    harness.run(&[put(b"large", &[b'v'; 20_000])]);
+    harness.run(&[put(b"large", b"small")]);
+    assert_eq!(harness.store.history.compacted(), harness.store.revision(), "the latest revision stays");
 }
 
 #[test]
-fn a_lease_ends_in_log_time_with_its_keys() {
-    let mut rig = Rig::default();
+fn lease_expires_in_log_time_and_deletes_its_keys() {
+    let mut harness = Harness::default();
     let lease = LeaseId(7);
     let with = |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(lease), previous: false });
-    rig.check(&[with(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
-    rig.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
-    rig.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
-    rig.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
-    rig.check(&[with(b"a", lease), with(b"b", lease), with(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
-    rig.log_time = Time::ZERO + Span::secs(4);
-    rig.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
+    harness.check(&[with(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
+    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
+    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
+    harness.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
+    harness.check(&[with(b"a", lease), with(b"b", lease), with(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
+    harness.log_time = Time::ZERO + Span::secs(4);
+    harness.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
     let both = encode_list(&[lease, LeaseId(0x40000)]);
-    rig.check(&[Operation::Refresh { leases: List::new(&both) }], 3, "[\"10s\", \"0s\"]");
-    rig.check(&[put(b"b", b"")], 4, "ok");
-    rig.log_time = Time::ZERO + Span::millis(13_999);
-    rig.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
-    assert_eq!(rig.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
-    rig.log_time = Time::ZERO + Span::secs(14);
-    rig.check(&[ALL], 5, "b=@2.4.2");
-    assert_eq!(rig.store.next_expiry(), None);
+    harness.check(&[Operation::Refresh { leases: List::new(&both) }], 3, "[\"10s\", \"0s\"]");
+    harness.check(&[put(b"b", b"")], 4, "ok");
+    harness.log_time = Time::ZERO + Span::millis(13_999);
+    harness.check(&[Operation::Leases { from: LeaseId::NONE }], 4, "[7] false");
+    assert_eq!(harness.store.next_expiry(), Some(Time::ZERO + Span::secs(14)));
+    harness.log_time = Time::ZERO + Span::secs(14);
+    harness.check(&[ALL], 5, "b=@2.4.2");
+    assert_eq!(harness.store.next_expiry(), None);
 
-    rig.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
-    rig.check(&[with(b"a", lease), with(b"b", lease)], 6, "ok; ok");
-    rig.check(&[Operation::Revoke { lease }], 7, "done");
-    rig.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
-    rig.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
+    harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
+    harness.check(&[with(b"a", lease), with(b"b", lease)], 6, "ok; ok");
+    harness.check(&[Operation::Revoke { lease }], 7, "done");
+    harness.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
+    harness.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
 }
 
 #[test]
 fn no_small_request_has_a_large_result() {
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
-    keys.iter().for_each(|key| _ = rig.run(&[put(key, &value)]));
+    keys.iter().for_each(|key| _ = harness.run(&[put(key, &value)]));
     for (value, previous) in [(None, false), (Some(b"".as_slice()), true)] {
         let put = |key| Operation::Put(Put { key, value, lease: Attach::Keep, previous });
         let puts: Vec<_> = keys.iter().map(|key| put(key)).collect();
-        assert_eq!(show(&rig.run(&puts)), TOO_LARGE, "values that are kept, or returned");
-        assert!(!show(&rig.run(&puts[..6])).contains("refused"));
+        assert_eq!(show(&harness.run(&puts)), TOO_LARGE, "values that are kept, or returned");
+        assert!(!show(&harness.run(&puts[..6])).contains("refused"));
     }
 
     let condition = Compare { keys: Keys::ALL, ..Compare::present(b"") };
@@ -412,40 +417,44 @@ fn no_small_request_has_a_large_result() {
         encode(&[transaction.then(GET).operation()]).unwrap()
     };
     for key in 0..150_u8 {
-        rig.run(&[put(&[b'k', key], b"")]);
+        harness.run(&[put(&[b'k', key], b"")]);
     }
     for (conditions, result) in [(500, "true(0)"), (900, TOO_LARGE)] {
         let mut reply = Vec::new();
-        rig.store.query(&transaction(conditions), &mut reply);
-        assert_eq!([show(&reply), show(&rig.raw(&transaction(conditions)))], [result; 2], "{conditions} conditions");
+        harness.store.query(&transaction(conditions), &mut reply);
+        assert_eq!(
+            [show(&reply), show(&harness.raw(&transaction(conditions)))],
+            [result; 2],
+            "{conditions} conditions"
+        );
     }
 }
 
 #[test]
 fn the_deletions_of_one_revision_fit_into_one_message() {
-    let mut rig = Rig::default();
-    rig.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
+    let mut harness = Harness::default();
+    harness.run(&[Operation::Grant { lease: LeaseId(1), ttl: Span::secs(1) }]);
     let keys: Vec<Vec<u8>> = (0..200).map(|key| vec![key; 100_000]).collect();
     let attach =
         |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(LeaseId(lease)), previous: false });
-    let attached = keys.iter().take_while(|key| !show(&rig.run(&[attach(key, 1)])).contains("refused")).count();
+    let attached = keys.iter().take_while(|key| !show(&harness.run(&[attach(key, 1)])).contains("refused")).count();
     assert_eq!(attached, reply::DELETIONS_MAX / 100_053);
-    assert_eq!(show(&rig.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
-    keys[attached..].iter().for_each(|key| _ = rig.run(&[attach(key, 0)]));
+    assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
+    keys[attached..].iter().for_each(|key| _ = harness.run(&[attach(key, 0)]));
     let (all, revoke) = (
         Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false },
         Operation::Revoke { lease: LeaseId(1) },
     );
-    assert_eq!(show(&rig.run(&[all])), TOO_LARGE);
-    assert_eq!(show(&rig.run(&[revoke])), "done");
-    assert_eq!(show(&rig.run(&[all])), format!("deleted {}", 200 - attached));
+    assert_eq!(show(&harness.run(&[all])), TOO_LARGE);
+    assert_eq!(show(&harness.run(&[revoke])), "done");
+    assert_eq!(show(&harness.run(&[all])), format!("deleted {}", 200 - attached));
 }
 
 #[test]
-fn many_leases_end_over_several_batches() {
-    let mut rig = Rig::default();
+fn mass_lease_expiry_spans_several_batches() {
+    let mut harness = Harness::default();
     for lease in 1..=3 {
-        rig.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
+        harness.run(&[Operation::Grant { lease: LeaseId(lease), ttl: Span::secs(1) }]);
         for key in 0..6 {
             let keys: Vec<String> = (0..1000).map(|index| format!("{lease}/{key}/{index}")).collect();
             let put = |key: &'static str| Put {
@@ -455,40 +464,45 @@ fn many_leases_end_over_several_batches() {
                 previous: false,
             };
             let puts: Vec<_> = keys.into_iter().map(|key| Operation::Put(put(key.leak()))).collect();
-            rig.run(&puts);
+            harness.run(&puts);
         }
     }
-    rig.log_time = Time::ZERO + Span::secs(2);
+    harness.log_time = Time::ZERO + Span::secs(2);
     // Before each batch, whole leases end until ten thousand keys are deleted. Here these are two leases, and the third
     // one ends before the next batch.
-    rig.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
-    assert_eq!(rig.store.next_expiry(), Some(rig.log_time), "a leader proposes no batch for a time that has passed");
-    rig.check(&[Operation::count(Keys::ALL)], 22, "0");
+    harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
+    assert_eq!(
+        harness.store.next_expiry(),
+        Some(harness.log_time),
+        "a leader proposes no batch for a time that has passed"
+    );
+    harness.check(&[Operation::count(Keys::ALL)], 22, "0");
 }
 
 #[test]
 fn requests_are_checked_before_they_are_proposed() {
     let limits = Limits { key: 3, value: 4, request: 60, state: 1000 };
-    let rig = Rig { store: Store::new(limits), ..Rig::default() };
-    let check = |rig: &Rig, access, operations: &[Operation<'_>]| {
-        rig.store
+    let harness = Harness { store: Store::new(limits), ..Harness::default() };
+    let check = |harness: &Harness, access, operations: &[Operation<'_>]| {
+        harness
+            .store
             .check(access, &encode_list(operations))
             .map_err(|error| format!("{:?}", iosdb_core::message::Refusal::from(error)))
     };
     let refusal = |limit, actual| Err(format!("TooLarge {{ limit: {limit}, actual: {actual} }}"));
-    assert_eq!(check(&rig, Access::Write, &[put(b"key", b"1234")]), Ok(()));
-    assert_eq!(check(&rig, Access::Write, &[put(b"keys", b"1234")]), refusal(3, 4));
-    assert_eq!(check(&rig, Access::Write, &[put(b"key", b"12345")]), refusal(4, 5));
-    assert_eq!(check(&rig, Access::Write, &[GET; 8]), refusal(60, 64));
-    assert_eq!(check(&rig, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
+    assert_eq!(check(&harness, Access::Write, &[put(b"key", b"1234")]), Ok(()));
+    assert_eq!(check(&harness, Access::Write, &[put(b"keys", b"1234")]), refusal(3, 4));
+    assert_eq!(check(&harness, Access::Write, &[put(b"key", b"12345")]), refusal(4, 5));
+    assert_eq!(check(&harness, Access::Write, &[GET; 8]), refusal(60, 64));
+    assert_eq!(check(&harness, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
     let then = encode_list(&[put(b"keys", b"")]);
     let hidden = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
-    assert_eq!(check(&rig, Access::Write, &[hidden]), refusal(3, 4));
-    assert_eq!(check(&rig, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
+    assert_eq!(check(&harness, Access::Write, &[hidden]), refusal(3, 4));
+    assert_eq!(check(&harness, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
 }
 
 #[test]
-fn no_other_bytes_are_a_request() {
+fn malformed_requests_are_rejected() {
     let compares = encode_list(&[Compare::absent(b"a"), Compare::value(b"a", b"1")]);
     let then = encode_list(&[put(b"a", b""), GET]);
     let every = [
@@ -538,9 +552,9 @@ fn no_other_bytes_are_a_request() {
         nested = encode_list(&[outer]);
     }
     // Bytes that have passed no check are refused when they are executed.
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     let half = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
-    assert_eq!(show(&rig.raw(&half)), "refused: the bytes are not a request of the store");
+    assert_eq!(show(&harness.raw(&half)), "refused: the bytes are not a request of the store");
 }
 
 fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
@@ -557,43 +571,47 @@ fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
 
 #[test]
 fn a_watch_sees_each_change_once_and_in_order() {
-    let mut rig = Rig::default();
-    rig.run(&[put(b"a", b"1"), put(b"b", b"1")]);
-    rig.run(&[put(b"a", b"2")]);
-    rig.run(&[Operation::delete(b"a"), put(b"c", b"1")]);
-    rig.run(&[put(b"a", b"3")]);
+    let mut harness = Harness::default();
+    harness.run(&[put(b"a", b"1"), put(b"b", b"1")]);
+    harness.run(&[put(b"a", b"2")]);
+    harness.run(&[Operation::delete(b"a"), put(b"c", b"1")]);
+    harness.run(&[put(b"a", b"3")]);
     let all = Watch::new(Keys::ALL);
     assert_eq!(
-        events(&rig.store, all, 1, 9999),
+        events(&harness.store, all, 1, 9999),
         "2: a=1@2.2.1; 2: b=1@2.2.1; 3: a=2@2.3.2; 4: deleted a=@0.4.0; 4: c=1@4.4.1; 5: a=3@5.5.1; next 6"
     );
-    assert_eq!(events(&rig.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is not divided");
+    assert_eq!(events(&harness.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is not divided");
     let previous = Watch { previous: true, no_puts: true, ..all };
-    assert_eq!(events(&rig.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
+    assert_eq!(events(&harness.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
     let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
-    assert_eq!(events(&rig.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
-    assert_eq!(events(&rig.store, all, 6, 9999), "next 6");
-    assert_eq!(events(&rig.store, all, 100, 9999), "next 100", "a watch from the future waits for its revision");
-    rig.run(&[Operation::Compact { revision: Revision(4) }]);
-    assert_eq!(rig.store.oldest(), Revision(4));
-    assert_eq!(events(&rig.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
+    assert_eq!(events(&harness.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
+    assert_eq!(events(&harness.store, all, 6, 9999), "next 6");
+    assert_eq!(events(&harness.store, all, 100, 9999), "next 100", "a watch from the future waits for its revision");
+    harness.run(&[Operation::Compact { revision: Revision(4) }]);
+    assert_eq!(harness.store.oldest(), Revision(4));
+    assert_eq!(events(&harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
-    rig.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
+    harness.store.changes_after(Revision(4), &mut |revision, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
 }
 
 #[test]
-fn a_request_that_allows_it_changes_a_key_several_times() {
-    let mut rig = Rig::default();
-    rig.run(&[put(b"a", b"1")]);
+fn allow_rewrites_permits_several_writes_to_one_key() {
+    let mut harness = Harness::default();
+    harness.run(&[put(b"a", b"1")]);
     let rewrites = [Operation::AllowRewrites, Operation::delete(b"a"), put(b"a", b"2"), Operation::delete(b"a")];
-    let before = rig.store.clone();
-    rig.run(&[&rewrites[..], &[Operation::put_with_lease(b"b", b"", LeaseId(9))]].concat());
-    assert_eq!((&rig.store.history, &rig.store.entries), (&before.history, &before.entries), "it is taken back");
-    rig.run(&rewrites);
+    let before = harness.store.clone();
+    harness.run(&[&rewrites[..], &[Operation::put_with_lease(b"b", b"", LeaseId(9))]].concat());
     assert_eq!(
-        events(&rig.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
+        (&harness.store.history, &harness.store.entries),
+        (&before.history, &before.entries),
+        "it is taken back"
+    );
+    harness.run(&rewrites);
+    assert_eq!(
+        events(&harness.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
         "3: deleted a=@0.3.0 was a=1@2.2.1; 3: a=2@3.3.1; 3: deleted a=@0.3.0 was a=1@2.2.1; next 4"
     );
-    assert_eq!(rig.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
+    assert_eq!(harness.one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");
 }

@@ -65,7 +65,7 @@ pub(super) struct Word<'l> {
 const ALIASES: [(&[u8], &[u8]); 5] =
     [(b"set", b"put"), (b"del", b"delete"), (b"rm", b"delete"), (b"list", b"ls"), (b"compaction", b"compact")];
 
-/// The name by which a command is listed. Case does not count.
+/// The name by which a command is listed. The lookup is case-insensitive.
 fn canonical(name: &[u8]) -> &[u8] {
     let names = VERBS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
     let mut all = names.map(|name| (name, name)).chain(ALIASES);
@@ -194,7 +194,7 @@ pub(super) fn push_command(request: &mut Vec<u8>, words: &[Word<'_>]) -> Result<
         (b"lease", arguments, false) => push_lease(request, arguments)?,
         (b"compact", &[revision], false) => push(Operation::Compact { revision: Revision(number(revision)?) }),
         (_, _, true) => return Err(InvalidCommand(format!("--prefix takes one word, not {}", arguments.len()))),
-        _ => return Err(misused(&String::from_utf8_lossy(name), arguments.len())),
+        _ => return Err(usage_error(&String::from_utf8_lossy(name), arguments.len())),
     }
     Ok(())
 }
@@ -215,9 +215,9 @@ fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), InvalidC
         [b"revoke", id] => Operation::Revoke { lease: lease(id)? }.encode(request),
         [b"show" | b"timetolive", id] => Operation::ShowLease { lease: lease(id)?, keys: true }.encode(request),
         [b"ls" | b"list"] => Operation::Leases { from: LeaseId::NONE }.encode(request),
-        [] => return Err(misused("lease", 0)),
+        [] => return Err(usage_error("lease", 0)),
         [verb, ..] => {
-            return Err(misused(&format!("lease {}", String::from_utf8_lossy(verb)), arguments.len() - 1));
+            return Err(usage_error(&format!("lease {}", String::from_utf8_lossy(verb)), arguments.len() - 1));
         }
     }
     Ok(())
@@ -239,7 +239,7 @@ fn parse<T: FromStr>(word: &[u8], error: &str) -> Result<T, InvalidCommand> {
 }
 
 /// The error for a command that cannot be parsed, with advice.
-fn misused(name: &str, given: usize) -> InvalidCommand {
+fn usage_error(name: &str, given: usize) -> InvalidCommand {
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
         return InvalidCommand(format!("there is no {name:?}; the commands are {}", names.join(", ")));
@@ -253,19 +253,21 @@ fn misused(name: &str, given: usize) -> InvalidCommand {
     InvalidCommand(format!("{name} takes {taken} {words}, {}, not {given}; {hint}", verb.arguments))
 }
 
-/// Joins the results of several operations. Clears `is_whole` if one of them is incomplete.
+/// Joins the results of several operations. Clears `is_complete` if one of them is incomplete.
 pub(super) fn format_outcomes(
     operations: List<'_, Operation<'_>>,
     outcomes: &[OperationReply<'_>],
-    is_whole: &mut bool,
+    is_complete: &mut bool,
 ) -> Vec<u8> {
     let both = operations.into_iter().flatten().zip(outcomes);
-    both.map(|(operation, outcome)| format_outcome(&operation, outcome, is_whole)).collect::<Vec<_>>().join(&b"; "[..])
+    both.map(|(operation, outcome)| format_outcome(&operation, outcome, is_complete))
+        .collect::<Vec<_>>()
+        .join(&b"; "[..])
 }
 
-fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_whole: &mut bool) -> Vec<u8> {
+fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_complete: &mut bool) -> Vec<u8> {
     match (operation, outcome) {
-        (Operation::Range(range), OperationReply::Found(found)) => format_found(range, found, is_whole),
+        (Operation::Range(range), OperationReply::Found(found)) => format_found(range, found, is_complete),
         (Operation::Delete { keys: Keys::Between(..) | Keys::From(_), .. }, OperationReply::Deleted(found)) => {
             found.count.to_string().into_bytes()
         }
@@ -276,7 +278,7 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_wh
             if is_compare_and_set(*otherwise) || outcomes.is_empty() {
                 return text;
             }
-            let branch = format_outcomes(if *held { *then } else { *otherwise }, outcomes, is_whole);
+            let branch = format_outcomes(if *held { *then } else { *otherwise }, outcomes, is_complete);
             [&text, &b"; "[..], &branch].concat()
         }
         (_, OperationReply::Granted { lease, .. }) => lease.to_string().into_bytes(),
@@ -289,7 +291,7 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_wh
             keys.items().fold(text, |text, key| [&text, &b"\n"[..], key].concat())
         }
         (_, OperationReply::Leases { leases, more }) => {
-            *is_whole &= !more;
+            *is_complete &= !more;
             leases.items().flat_map(|lease| format!("{lease}\n").into_bytes()).collect()
         }
         // Deleting an absent key succeeds too.
@@ -305,20 +307,20 @@ fn is_compare_and_set(otherwise: List<'_, Operation<'_>>) -> bool {
     otherwise.into_iter().next().is_some_and(is_key)
 }
 
-fn format_found(range: &Range<'_>, found: &Found<'_>, is_whole: &mut bool) -> Vec<u8> {
-    let is_cut = found.more && found.count < u64::from(range.limit);
-    *is_whole &= !is_cut;
+fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) -> Vec<u8> {
+    let is_truncated = found.more && found.count < u64::from(range.limit);
+    *is_complete &= !is_truncated;
     let mut text = match (range.part, range.keys, found.first()) {
         (Part::Count, Keys::One(_), _) => return (found.count > 0).to_string().into_bytes(),
         (_, Keys::One(_), Some(pair)) => return pair.value.to_vec(),
-        (_, Keys::One(_), None) if is_cut => {
+        (_, Keys::One(_), None) if is_truncated => {
             return b"error: the value does not fit into this reply; get it by itself".to_vec();
         }
         (_, Keys::One(_), None) => return b"key not found".to_vec(),
         (Part::Count, ..) => found.count.to_string().into_bytes(),
         (part, ..) => format_pairs(part, found),
     };
-    if is_cut {
+    if is_truncated {
         text.extend_from_slice(b"error: there are more, which do not fit into this reply; name a longer prefix");
     }
     text

@@ -34,7 +34,7 @@ pub(super) struct Parser<'l> {
 
 /// The text after a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum After {
+enum Terminator {
     /// A semicolon, and then another command.
     Command,
     Else,
@@ -57,7 +57,7 @@ pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     loop {
         match parser.after(words.last())? {
             None => words.extend(parser.word()?),
-            Some(After::Line) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
+            Some(Terminator::Line) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
             Some(_) => return Err(InvalidCommand("this command needs a line of its own".to_string())),
         }
     }
@@ -74,16 +74,16 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses commands up to the end of the line, or of the branch around them.
-    fn commands(&mut self, request: &mut Vec<u8>) -> Result<After, InvalidCommand> {
+    fn commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         loop {
             let after = self.command(request)?;
-            if after != After::Command {
+            if after != Terminator::Command {
                 return Ok(after);
             }
         }
     }
 
-    fn command(&mut self, request: &mut Vec<u8>) -> Result<After, InvalidCommand> {
+    fn command(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         let at = self.position();
         if self.take("if") {
             return self.transaction(at, request);
@@ -97,17 +97,17 @@ impl<'l> Parser<'l> {
         };
         push_command(request, &words).map_err(|InvalidCommand(why)| {
             let hint = match after {
-                After::Else => "; to write the word else, put it in quotes",
-                After::End => "; to write the word end, put it in quotes",
-                After::Command | After::Line => "",
+                Terminator::Else => "; to write the word else, put it in quotes",
+                Terminator::End => "; to write the word end, put it in quotes",
+                Terminator::Command | Terminator::Line => "",
             };
-            located(at, format!("{why}{hint}"))
+            error_at(at, format!("{why}{hint}"))
         })?;
         Ok(after)
     }
 
     /// If a command ends here: what follows it. `last` is its last word.
-    fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<After>, InvalidCommand> {
+    fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<Terminator>, InvalidCommand> {
         if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
             self.go_to(rest);
             if self.rest.is_empty() {
@@ -116,12 +116,12 @@ impl<'l> Parser<'l> {
                     "the line ends with a semicolon; leave it out, or write \"{last};\" with quotes if that is one word"
                 )));
             }
-            return Ok(Some(After::Command));
+            return Ok(Some(Terminator::Command));
         }
         if self.rest.is_empty() {
-            return Ok(Some(After::Line));
+            return Ok(Some(Terminator::Line));
         }
-        for (word, after) in [("else", After::Else), ("end", After::End)] {
+        for (word, after) in [("else", Terminator::Else), ("end", Terminator::End)] {
             if self.depth > 0 && self.is_next(word) {
                 if last.is_none() {
                     return Err(self.unexpected("a command"));
@@ -134,9 +134,9 @@ impl<'l> Parser<'l> {
     }
 
     /// Parses a transaction after its `if`, which is `at` this position.
-    fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<After, InvalidCommand> {
+    fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         if self.depth == DEPTH_MAX {
-            return Err(located(at, BadRequest::TooDeep.to_string()));
+            return Err(error_at(at, BadRequest::TooDeep.to_string()));
         }
         let (mut compares, mut then, mut otherwise) = (Vec::new(), Vec::new(), Vec::new());
         loop {
@@ -150,15 +150,15 @@ impl<'l> Parser<'l> {
         }
         self.depth += 1;
         let mut after = self.commands(&mut then)?;
-        if after == After::Else {
+        if after == Terminator::Else {
             after = self.commands(&mut otherwise)?;
         }
         self.depth -= 1;
         let lists = (List::new(&compares), List::new(&then), List::new(&otherwise));
         Operation::If { compares: lists.0, then: lists.1, otherwise: lists.2 }.encode(request);
         match after {
-            After::Else if self.depth == 0 => Err(located(at, "this \"if\" has a second \"else\"".to_string())),
-            After::End => {
+            Terminator::Else if self.depth == 0 => Err(error_at(at, "this \"if\" has a second \"else\"".to_string())),
+            Terminator::End => {
                 let end = Word { bytes: Cow::Borrowed(b"end"), is_quoted: false };
                 self.after(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
             }
@@ -189,7 +189,7 @@ impl<'l> Parser<'l> {
         }
         let value = self.word()?.ok_or_else(|| self.unexpected("a value"))?;
         let value = &*value.bytes;
-        let wrong = |InvalidCommand(why)| located(at, why);
+        let wrong = |InvalidCommand(why)| error_at(at, why);
         let target = match field {
             "value" => Target::Value(value),
             "version" => Target::Version(number(value).map_err(wrong)?),
@@ -248,12 +248,12 @@ impl<'l> Parser<'l> {
         let word = self.rest.split(' ').next().unwrap_or_default();
         let found: String = word.chars().take(QUOTED_MAX).collect();
         let why = if word.is_empty() { "but the line ends".to_string() } else { format!("not \"{found}\"") };
-        located(self.position(), format!("expected {expected}, {why}"))
+        error_at(self.position(), format!("expected {expected}, {why}"))
     }
 }
 
 /// An error about a word at this position. The first word of a line needs none.
-fn located(at: usize, why: String) -> InvalidCommand {
+fn error_at(at: usize, why: String) -> InvalidCommand {
     InvalidCommand(if at == 1 { why } else { format!("at character {at}: {why}") })
 }
 
@@ -270,8 +270,8 @@ fn check_visible(word: &str) -> Result<(), InvalidCommand> {
         Some('\n') => Err(InvalidCommand(
             "this is more than one line; send one after the other, or join them by \"; \"".to_string(),
         )),
-        Some(unseen) => Err(InvalidCommand(format!(
-            "the character {unseen:?} is not a space; put the word in quotes if it belongs to it"
+        Some(invisible) => Err(InvalidCommand(format!(
+            "the character {invisible:?} is not a space; put the word in quotes if it belongs to it"
         ))),
     }
 }

@@ -17,7 +17,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn say(&mut self, line: &str) -> String {
+    fn execute_line(&mut self, line: &str) -> String {
         let (access, request) = match parse_line(line) {
             Ok(parsed) => parsed,
             Err(invalid) => return invalid.to_string(),
@@ -40,7 +40,7 @@ const SEMICOLON: &str = "Invalid command: the line ends with a semicolon; leave 
 fn check(dialogue: &[(&str, &str)]) {
     let mut terminal = Terminal::default();
     for (line, answer) in dialogue {
-        assert_eq!(terminal.say(line), *answer, "{line:?}");
+        assert_eq!(terminal.execute_line(line), *answer, "{line:?}");
     }
 }
 
@@ -124,7 +124,7 @@ fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
 }
 
 #[test]
-fn the_time_to_live_of_a_lease_has_any_unit_or_counts_seconds() {
+fn lease_ttl_accepts_units_and_defaults_to_seconds() {
     for line in ["lease grant 90", "lease grant 1m30s", "lease grant 1.5m"] {
         assert_eq!(parse_line(line), Ok(parse_line("lease grant 90s").unwrap()), "{line}");
     }
@@ -185,7 +185,7 @@ fn an_error_in_a_transaction_names_its_position() {
 }
 
 #[test]
-fn a_word_in_quotes_holds_anything() {
+fn quoted_word_may_contain_any_character() {
     check(&[
         (r#"update k "two words""#, "OK"),
         ("get k", "two words"),
@@ -201,7 +201,7 @@ fn a_word_in_quotes_holds_anything() {
 }
 
 #[test]
-fn lines_without_quotes_around_words_mean_what_they_say() {
+fn unquoted_words_are_literal() {
     check(&[
         ("update ;x a;b", "OK"),
         ("get ;x", "a;b"),
@@ -214,7 +214,7 @@ fn lines_without_quotes_around_words_mean_what_they_say() {
     ]);
 }
 
-/// InvalidCommand lines, and a part of the expected error message.
+/// Invalid lines, and a part of the expected error message.
 #[test]
 fn typing_errors_do_not_become_data() {
     let mut terminal = Terminal::default();
@@ -265,10 +265,10 @@ fn typing_errors_do_not_become_data() {
         ("update a '1'2", "a word ends with its closing quote, but '1' goes on"),
         ("update a '1';get a", "a word ends with its closing quote"),
     ] {
-        let answer = terminal.say(line);
+        let answer = terminal.execute_line(line);
         assert!(answer.starts_with("Invalid command: ") && answer.contains(advice), "{line:?}: {answer}");
     }
-    assert_eq!(terminal.say("count"), "0");
+    assert_eq!(terminal.execute_line("count"), "0");
     let many = alloc::vec!["count"; OPERATIONS_MAX].join("; ");
     assert!(parse_line(&many).is_ok());
     let more = parse_line(&(many + "; count")).unwrap_err().to_string();
@@ -276,7 +276,7 @@ fn typing_errors_do_not_become_data() {
 }
 
 #[test]
-fn words_that_are_separate_already_need_no_quotes() {
+fn pre_split_words_need_no_quotes() {
     assert_eq!(parse_words(&[b"update", b"k", b"a; b"]), parse_line("update k 'a; b'"));
     assert_eq!(parse_words(&[b"update", b"k", b"\"\""]), parse_line("update k '\"\"'"));
     let put = encode(&[Operation::put(b"", b"\xff\n")]).unwrap();
@@ -285,7 +285,7 @@ fn words_that_are_separate_already_need_no_quotes() {
 }
 
 #[test]
-fn a_line_reads_only_if_all_of_it_does() {
+fn line_is_read_only_if_all_commands_are() {
     for (line, access) in [
         ("get a", Access::Read),
         ("exists a; count; print; ls a", Access::Read),
@@ -298,7 +298,7 @@ fn a_line_reads_only_if_all_of_it_does() {
 }
 
 #[test]
-fn every_verb_that_is_offered_is_understood() {
+fn every_listed_verb_parses() {
     for verb in VERBS {
         let sample = |word| match word {
             "[ttl]" => " 10s",
@@ -312,7 +312,7 @@ fn every_verb_that_is_offered_is_understood() {
 }
 
 #[test]
-fn answers_that_are_not_whole_are_errors() {
+fn truncated_results_are_errors() {
     let mut store = Store::default();
     let value = alloc::vec![b'v'; 900_000];
     for key in [&b"a\xff"[..], b"b", b"c"] {

@@ -26,7 +26,7 @@ impl Election {
         Self(self.0.ttl(ttl))
     }
 
-    /// Limits the wait of [`Election::campaign`], as [`Lock::within`] does for a lock.
+    /// Sets the timeout of [`Election::campaign`], as [`Lock::within`] does for a lock.
     pub fn within(self, limit: Duration) -> Self {
         Self(self.0.within(limit))
     }
@@ -85,7 +85,7 @@ impl Deref for Leadership {
 }
 
 impl Lease {
-    /// Replaces the value of the key that was created at this revision. Proclamations take turns.
+    /// Replaces the value of the key that was created at this revision. Proclamations run one at a time.
     pub(crate) async fn proclaim(&self, value: &[u8], created: Revision) -> Result<Revision, StoreError> {
         let start = |progress: &mut Progress| {
             if progress.proclamation.is_some() {

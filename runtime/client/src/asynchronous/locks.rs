@@ -240,7 +240,7 @@ impl Drop for Reporter {
     }
 }
 
-/// The sum of a recipe's reports.
+/// The state accumulated from a recipe's reports.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// Set while the claim is held.

@@ -111,8 +111,8 @@ impl Store {
         .await
     }
 
-    /// Executes a transaction atomically. It is refused with [`ExecutionError::TooLarge`] if what it reads does not fit into
-    /// one reply.
+    /// Executes a transaction atomically. It is refused with [`ExecutionError::TooLarge`] if what it reads does not fit
+    /// into one reply.
     pub async fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
         let request = Bytes::from(encode_list(&[transaction.operation()]));
         let (revision, reply) = self.send(request.clone()).await?;

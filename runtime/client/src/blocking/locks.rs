@@ -114,7 +114,7 @@ impl Election {
         Self(self.0.ttl(ttl))
     }
 
-    /// Limits the wait of [`Election::campaign`], as [`Lock::within`] does for a lock.
+    /// Sets the timeout of [`Election::campaign`], as [`Lock::within`] does for a lock.
     pub fn within(self, limit: Duration) -> Self {
         Self(self.0.within(limit))
     }

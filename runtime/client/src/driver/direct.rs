@@ -21,7 +21,7 @@ use std::{
 /// Longest wait for a node to report its cluster.
 const FIND_TIMEOUT: Span = Span::secs(1);
 
-/// The beginning of every error about a port at which something else than a member's port for clients answers.
+/// The prefix of every error about a port that answers, but is not the client port of a member.
 pub const WRONG_PORT: &str = "not a client port of Ios";
 /// The beginning of the error for an address at which a member of another cluster answers.
 pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
@@ -68,10 +68,12 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
     for address in addresses {
         let left = deadline.since(clock.now()).min(FIND_TIMEOUT);
         match ask(address.as_str(), &ClientRequest::new(0, Body::Members), left) {
-            Ok(ClientResponse::Members { node, cluster, members, .. }) => choice.hear(address, node, cluster, &members),
-            Ok(_) => choice.miss(address),
+            Ok(ClientResponse::Members { node, cluster, members, .. }) => {
+                choice.record_response(address, node, cluster, &members)
+            }
+            Ok(_) => choice.record_silence(address),
             Err(error) => {
-                choice.miss(address);
+                choice.record_silence(address);
                 errors.push(format!("{address}: {}", io::Error::from(error)));
             }
         }
@@ -103,12 +105,12 @@ impl DirectConnection {
         }
     }
 
-    /// Gives the next requests this much time.
+    /// Sets the timeout of the next requests.
     pub fn set_timeout(&mut self, timeout: Span) {
         self.deadline = self.clock.now() + timeout;
     }
 
-    /// Whether the time for requests has passed.
+    /// Whether the timeout has passed.
     pub fn has_timed_out(&mut self) -> bool {
         self.clock.now() >= self.deadline
     }
@@ -197,7 +199,7 @@ fn refused(error: FrameError) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// The error for an answer that is no response. If it comes from another kind of port, the error says which.
+/// The error for an answer that cannot be decoded. If it comes from another kind of port, the error says which.
 pub(super) fn unreadable(error: FrameError) -> io::Error {
     let found = match error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",

@@ -37,14 +37,14 @@ use inputs::Inputs;
 use iosdb_core::{
     ClusterId, Revision, Span, Time,
     client::{
-        Ask, Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome, WatchEnd,
-        WatchId,
+        Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, ExecutionMode, OperationId, Outcome,
+        WatchEnd, WatchId,
     },
     message::ClientResponse,
     wire::Encoder,
 };
 use iosdb_net::{
-    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_EVERY, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
+    BATCH_MAX, BATCH_MIN, IoBatch, PROGRESS_INTERVAL, PipeError, ReadBuffer, Slab, Stream, StreamError, Timer,
     clock::Clock,
     list_once,
     names::{Address, Resolver},
@@ -67,9 +67,9 @@ const WAKER: Token = Token(usize::MAX - 1);
 /// Maximum number of readiness events taken from one poll.
 const EVENTS: usize = 256;
 /// Keepalive probes begin after this much silence, so that a dead member is noticed before the next request.
-const SILENT_AFTER: Duration = Duration::from_secs(15);
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 /// A member that acknowledges nothing for this long is considered dead.
-const DEAD_AFTER: Duration = Duration::from_secs(20);
+const TCP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of lanes: each holds a session in the cluster.
 const LANES_MAX: usize = 4096;
 
@@ -232,7 +232,7 @@ impl Driver {
             watches: 0,
             retried: BTreeMap::new(),
             read_buffer: ReadBuffer::default(),
-            io_batch: IoBatch::of(BATCH_MIN),
+            io_batch: IoBatch::with_min(BATCH_MIN),
             connection_errors: BTreeMap::new(),
             initial_addresses: addresses.to_owned(),
         })
@@ -249,7 +249,7 @@ impl Driver {
     }
 
     /// Submits an operation that ends by `deadline`. It is sent by the next [`Driver::turn`].
-    pub fn submit(&mut self, ask: impl Into<Ask>, payload: Bytes, deadline: Time) -> OperationId {
+    pub fn submit(&mut self, execution_mode: impl Into<ExecutionMode>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
         let lane = self.idle_lane();
@@ -259,7 +259,7 @@ impl Driver {
             lane,
             ClientInput::Submit {
                 operation,
-                ask: ask.into(),
+                execution_mode: execution_mode.into(),
                 caller: Default::default(),
                 payload,
                 deadline,
@@ -270,9 +270,14 @@ impl Driver {
     }
 
     /// Submits an operation and runs the loop until it has ended, for at most `timeout`.
-    pub fn call(&mut self, ask: impl Into<Ask>, payload: Bytes, timeout: Span) -> io::Result<Outcome> {
+    pub fn call(
+        &mut self,
+        execution_mode: impl Into<ExecutionMode>,
+        payload: Bytes,
+        timeout: Span,
+    ) -> io::Result<Outcome> {
         let deadline = self.now() + timeout;
-        let operation = self.submit(ask, payload, deadline);
+        let operation = self.submit(execution_mode, payload, deadline);
         loop {
             self.turn(None)?;
             if let Some(index) = self.completions.iter().position(|completion| completion.operation == operation) {
@@ -294,7 +299,7 @@ impl Driver {
         watch
     }
 
-    /// Allows as many bytes of further events. Without that, a watch stops at [`ClientOptions::watch_credit`].
+    /// Returns `bytes` of credit to a watch. Without new credit, a watch stops at [`ClientOptions::watch_credit`].
     pub fn consumed(&mut self, watch: WatchId, bytes: usize) {
         self.inputs.push(self.lane_of(watch), ClientInput::Consumed { watch, bytes });
     }
@@ -490,13 +495,13 @@ impl Driver {
         }
         match Address::from(self.lanes[lane].addresses[endpoint.0].as_str()) {
             Address::Fixed(address) => self.open_connection(lane, endpoint, vec![address]),
-            Address::Named(name) => self.names.ask((lane, endpoint), &name),
+            Address::Named(name) => self.names.start((lane, endpoint), &name),
         }
     }
 
     /// Continues with the lanes whose names were resolved.
     fn attach_resolved(&mut self) {
-        while let Some((name, waiting, mut found)) = self.names.found() {
+        while let Some((name, waiting, mut found)) = self.names.next_result() {
             if let Ok(addresses) = &mut found {
                 // An address that does not respond takes a whole attempt. Starting at a random one avoids always
                 // waiting for the same.
@@ -564,7 +569,7 @@ impl Driver {
 
     fn detach(&mut self, lane: usize, endpoint: EndpointId) {
         let Some(number) = self.lanes[lane].attached[endpoint.0].take() else {
-            return self.names.forget(&(lane, endpoint));
+            return self.names.cancel(&(lane, endpoint));
         };
         let Some(connection) = self.connections.get_mut(number) else { return };
         connection.lanes.remove(&lane);
@@ -582,8 +587,8 @@ impl Driver {
             match connection.stream.establish() {
                 Ok(true) => {
                     let pipe = connection.stream.pipe();
-                    if let Err(error) = pipe.keep_alive(SILENT_AFTER).and_then(|()| pipe.set_timeout(DEAD_AFTER)) {
-                        return self.try_elsewhere(number, error);
+                    if let Err(error) = pipe.keep_alive(KEEPALIVE_AFTER).and_then(|()| pipe.set_timeout(TCP_TIMEOUT)) {
+                        return self.try_next_address(number, error);
                     }
                     connection.established = true;
                     self.connection_errors.remove(&connection.address);
@@ -592,7 +597,7 @@ impl Driver {
                     }
                 }
                 Ok(false) => return,
-                Err(error) => return self.try_elsewhere(number, error),
+                Err(error) => return self.try_next_address(number, error),
             }
         }
         let SharedConnection { stream, lanes, ready, reported, .. } = connection;
@@ -611,7 +616,7 @@ impl Driver {
         });
         // Lanes that share the connection wait behind each other's answers.
         let now = self.clock.now();
-        if was_readable && now.since(*reported) >= PROGRESS_EVERY {
+        if was_readable && now.since(*reported) >= PROGRESS_INTERVAL {
             *reported = now;
             lanes.iter().for_each(|(&lane, &endpoint)| inputs.push(lane, ClientInput::Receiving { endpoint }));
         }
@@ -621,12 +626,12 @@ impl Driver {
                 self.ready.push(number);
             }
             Ok(()) => {}
-            Err(lost) => self.lose(number, &lost),
+            Err(lost) => self.on_disconnect(number, &lost),
         }
     }
 
     /// Connects to the next address of the same name after an attempt failed.
-    fn try_elsewhere(&mut self, number: u64, error: io::Error) {
+    fn try_next_address(&mut self, number: u64, error: io::Error) {
         let Some(connection) = self.connections.get_mut(number) else { return };
         let mut others = std::mem::take(&mut connection.others);
         match self.connect(number, &mut others) {
@@ -634,7 +639,7 @@ impl Driver {
                 let connection = self.connections.get_mut(number).expect("it is there");
                 (connection.stream, connection.others) = (stream, others);
             }
-            Err(_) => self.lose(number, &StreamError::Pipe(PipeError::Io(error))),
+            Err(_) => self.on_disconnect(number, &StreamError::Pipe(PipeError::Io(error))),
         }
     }
 
@@ -646,7 +651,7 @@ impl Driver {
                 let Some(connection) = self.connections.get_mut(*number) else { continue };
                 connection.unsent = false;
                 if let Err(lost) = connection.stream.flush(self.io_batch.sent(at)) {
-                    self.lose(*number, &lost);
+                    self.on_disconnect(*number, &lost);
                 }
             }
         }
@@ -654,7 +659,7 @@ impl Driver {
         self.unsent = unsent;
     }
 
-    fn lose(&mut self, number: u64, lost: &StreamError) {
+    fn on_disconnect(&mut self, number: u64, lost: &StreamError) {
         let Some(connection) = self.connections.remove(number) else { return };
         tracing::debug!(address = connection.address, %lost, "disconnected");
         for (lane, endpoint) in connection.lanes {

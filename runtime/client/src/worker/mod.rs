@@ -14,7 +14,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
-    client::{Ask, ClientOptions, Outcome},
+    client::{ClientOptions, ExecutionMode, Outcome},
 };
 use iosdb_net::{clock::Clock, random};
 use iosdb_store::{
@@ -70,7 +70,7 @@ struct Queue {
 type CallResult = Result<Outcome, StoreError>;
 
 struct Call {
-    ask: Ask,
+    execution_mode: ExecutionMode,
     payload: Bytes,
     deadline: Time,
     result: Publisher<Option<CallResult>>,
@@ -101,12 +101,12 @@ impl Worker {
     }
 
     /// Executes a request within `timeout`.
-    pub async fn call(&self, ask: Ask, payload: Bytes, timeout: Span) -> CallResult {
+    pub async fn call(&self, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) -> CallResult {
         let deadline = Clock::default().now() + timeout;
         // The refresh of a lease must not wait behind other calls.
         let key = (if is_refresh(&payload) { Time::ZERO } else { deadline }, self.next_id());
         let (result, monitor) = monitor(None);
-        self.start_task(|queue| drop(queue.calls.insert(key, Call { ask, payload, deadline, result })))?;
+        self.start_task(|queue| drop(queue.calls.insert(key, Call { execution_mode, payload, deadline, result })))?;
         let _queued = QueuedCall { shared: &self.shared, key };
         monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
     }
@@ -250,7 +250,7 @@ mod tests {
     }
 
     fn write(worker: &Worker, timeout: Span) -> impl Future<Output = CallResult> {
-        worker.call(Ask::Write, Bytes::from_static(b"w"), timeout)
+        worker.call(ExecutionMode::Write, Bytes::from_static(b"w"), timeout)
     }
 
     fn start(future: Pin<&mut impl Future>) {

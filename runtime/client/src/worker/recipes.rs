@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Gets the reports of a recipe. The last one is [`Report::Ended`].
 pub(super) type OnReport = Box<dyn FnMut(Report) + Send>;
 
-struct Running {
+struct ActiveRecipe {
     recipe: Box<dyn Recipe + Send>,
     on_report: OnReport,
     /// The driver's number of the open watch.
@@ -24,7 +24,7 @@ struct Running {
 
 #[derive(Default)]
 pub(super) struct Recipes {
-    running: BTreeMap<TaskId, Running>,
+    running: BTreeMap<TaskId, ActiveRecipe>,
     /// By pending operation of the driver: the recipe, and the recipe's own number.
     requests: BTreeMap<OperationId, (TaskId, OperationId)>,
     /// The same for open watches.
@@ -35,7 +35,7 @@ pub(super) struct Recipes {
 
 impl Recipes {
     pub fn start(&mut self, id: TaskId, recipe: Box<dyn Recipe + Send>, on_report: OnReport) {
-        self.running.insert(id, Running { recipe, on_report, watch: None, deadline: None, has_ended: false });
+        self.running.insert(id, ActiveRecipe { recipe, on_report, watch: None, deadline: None, has_ended: false });
         self.input(id, RecipeInput::Wake);
     }
 
@@ -58,14 +58,14 @@ impl Recipes {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// An operation has ended. Those of others are ignored.
+    /// Handles a completed operation, unless it belongs to no recipe.
     pub fn completed(&mut self, operation: OperationId, outcome: Outcome) {
         if let Some((id, request)) = self.requests.remove(&operation) {
             self.input(id, RecipeInput::Outcome { request, outcome });
         }
     }
 
-    /// A watch has reported something. Those of others are ignored.
+    /// Handles an event of a watch, unless the watch belongs to no recipe.
     pub fn watch_event(&mut self, driver: &mut Driver, event: WatchEvent) {
         let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = event;
         let Some((id, own)) = self.watches.get(&watch).copied() else { return };
@@ -100,8 +100,8 @@ impl Recipes {
         running.recipe.step(driver.now(), input, &mut out);
         for output in out {
             match output {
-                RecipeOutput::Submit { request, ask, payload, deadline } => {
-                    self.requests.insert(driver.submit(ask, payload, deadline), (id, request));
+                RecipeOutput::Submit { request, execution_mode, payload, deadline } => {
+                    self.requests.insert(driver.submit(execution_mode, payload, deadline), (id, request));
                 }
                 RecipeOutput::Watch { watch, payload, from } => {
                     let own = driver.watch(payload, from);

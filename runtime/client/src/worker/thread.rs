@@ -19,7 +19,7 @@ use std::{
 pub(super) struct EventLoop {
     driver: Driver,
     shared: Arc<Shared>,
-    /// The calls that the driver has.
+    /// The calls that were submitted to the driver.
     calls: BTreeMap<OperationId, Publisher<Option<CallResult>>>,
     calls_max: usize,
     watch_ids: BTreeMap<TaskId, WatchId>,
@@ -67,8 +67,8 @@ impl EventLoop {
         while let Some(first) = queue.calls.first_entry()
             && (self.calls.len() < self.calls_max || first.key().0 <= now)
         {
-            let Call { ask, payload, deadline, result } = first.remove();
-            self.calls.insert(self.driver.submit(ask, payload, deadline), result);
+            let Call { execution_mode, payload, deadline, result } = first.remove();
+            self.calls.insert(self.driver.submit(execution_mode, payload, deadline), result);
         }
         let deadlines = (queue.close_by, queue.calls.keys().next().map(|(deadline, _)| *deadline));
         let commands = std::mem::take(&mut queue.commands);

@@ -94,7 +94,7 @@ impl Call {
         poll_fn(|_| if self.is_due(end) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Whether a time has come. If not, this call is polled when it has.
+    /// Whether `at` has passed. If not, sets a timer that polls this call then.
     pub(super) fn is_due(&self, at: Time) -> bool {
         let mut shared = self.shared.borrow_mut();
         let is_due = shared.now >= at;
@@ -109,7 +109,7 @@ impl Call {
         self.inbox.borrow_mut().pop_message()
     }
 
-    /// Declares that this call has many messages or replies.
+    /// Marks this call as streaming in at least one direction.
     pub fn mark_as_stream(&self) {
         self.inbox.borrow_mut().is_stream = true;
     }
@@ -119,7 +119,7 @@ impl Call {
         self.inbox.borrow().received
     }
 
-    /// Completes this work even if the client cancels the call meanwhile. The call then ends right after it.
+    /// Protects `work` from cancellation. If the client cancels the call meanwhile, the call ends right after the work.
     pub async fn shield<T>(&self, work: impl Future<Output = T>) -> T {
         self.inbox.borrow_mut().is_shielded = true;
         let result = work.await;
@@ -137,23 +137,23 @@ impl Call {
         self.shared.borrow_mut().outputs.push(CallOutput::Message(self.id, bytes));
     }
 
-    /// Sends one message of many. Waits first if the client has not read enough of those before it.
+    /// Sends one message of a stream, with backpressure: waits first if too many bytes are unread.
     pub async fn send(&self, message: &impl Message) {
         if self.inbox.borrow().has_backpressure() {
             let length = message.encoded_len();
             self.hold(length);
-            self.wait_for_room().await;
+            self.wait_for_capacity().await;
             self.release(length);
         }
         self.reply(message);
     }
 
     /// Waits until the client has read enough of a stream to send more.
-    pub async fn wait_for_room(&self) {
+    pub async fn wait_for_capacity(&self) {
         poll_fn(|_| if self.inbox.borrow().has_backpressure() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
-    /// The most bytes that one reply, or one message of a stream, may have.
+    /// Maximum bytes of one reply, or of one message of a stream.
     pub fn reply_max(&self) -> usize {
         self.shared.borrow().reply_max
     }

@@ -13,14 +13,14 @@ use std::{
     rc::Rc,
 };
 
-/// Bytes of messages that may wait in one inbox.
+/// Maximum bytes of queued messages in one inbox.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// Bytes that each event counts besides its payload.
+/// Bytes counted for each event besides its payload.
 const EVENT_OVERHEAD: usize = 64;
 /// Bytes of unread replies above which a stream waits for its client.
 const UNREAD_MAX: usize = 1 << 20;
 
-/// Something that has arrived for a call.
+/// An input for a call.
 #[derive(Debug)]
 pub(crate) enum CallEvent {
     Message(Bytes),
@@ -48,18 +48,18 @@ impl CallEvent {
     }
 }
 
-/// The end of a request that a call waits for.
+/// The result of a request that a call waits for.
 #[derive(Debug)]
 pub(super) enum Completion {
-    /// Of a read or write of the store.
+    /// The outcome of a read or write of the store.
     Store(Outcome),
-    /// Of a request about the member itself.
+    /// The response to a request about the member itself.
     Node(ClientResponse),
-    /// Of a readiness check.
+    /// The result of a readiness check.
     Readiness(bool),
 }
 
-/// Bytes that wait inside one call. They are part of the total of all calls, as long as the call exists.
+/// Bytes buffered by one call. They count in the total of all calls until the call is dropped.
 #[derive(Default)]
 pub(super) struct Memory {
     pub bytes: usize,
@@ -95,7 +95,7 @@ pub(super) struct Inbox {
     pub received: u64,
     /// Bytes of replies that the transport has not taken yet.
     pub unread: usize,
-    /// The call has many messages or replies.
+    /// The call is streaming in at least one direction.
     pub is_stream: bool,
     /// The call must not end now, even if its client cancels it.
     pub is_shielded: bool,

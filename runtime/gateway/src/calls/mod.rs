@@ -1,13 +1,12 @@
 //! The scheduler of calls. Each call is a future that waits for messages of its client, outcomes of its requests, and
 //! events of its watches.
 //!
-//! Everything that arrives for a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready
-//! ones. A call that waits costs nothing, and dropping its future ends it at any point, unless it is
-//! [shielded](Call::shield). A service sees its call as a [`Call`], by which it talks to [its client](call) and to
-//! [the cluster](requests).
+//! Each input of a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready ones. A call
+//! that waits costs nothing, and dropping its future ends it at any point, unless it is [shielded](Call::shield). A
+//! service sees its call as a [`Call`], through which it talks to [its client](call) and to [the cluster](requests).
 //!
-//! *Bounds.* [`Call::send`] waits while much of a stream is unread, and meanwhile the inbox grows. An inbox limits its
-//! messages, and the [`crate::Gateway`] limits the memory of all calls together.
+//! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits its messages, and
+//! the [`crate::Gateway`] limits the memory of all calls together.
 
 mod call;
 mod inbox;
@@ -56,7 +55,7 @@ pub(crate) struct Calls {
     tasks: BTreeMap<CallId, Task>,
     ready: VecDeque<CallId>,
     last_call: CallId,
-    /// Bytes that wait inside all calls.
+    /// Bytes buffered by all calls.
     memory: Rc<Cell<usize>>,
     /// Number of calls that require a leader.
     needing_leader: usize,
@@ -89,17 +88,17 @@ impl Calls {
         self.tasks.values().map(|task| task.inbox.borrow().watches.len()).sum()
     }
 
-    /// Bytes that wait inside all calls.
+    /// Bytes buffered by all calls.
     pub fn memory(&self) -> usize {
         self.memory.get()
     }
 
-    /// Bytes that wait inside one call.
+    /// Bytes buffered by one call.
     pub fn memory_of(&self, call: CallId) -> usize {
         self.tasks.get(&call).map_or(0, |task| task.inbox.borrow().memory.bytes)
     }
 
-    /// Whether calls can go on, or have output that was not taken.
+    /// Whether any call is runnable, or has pending output.
     pub fn is_ready(&self) -> bool {
         let shared = self.shared.borrow();
         !self.ready.is_empty() || !shared.outputs.is_empty() || shared.sessions.has_output()
@@ -115,8 +114,8 @@ impl Calls {
     }
 
     /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] it ends
-    /// the streams that require a leader. Other calls go on: they may have written something, and the error
-    /// `no leader` would mean that they have not.
+    /// the streams that require a leader. Other calls continue: they may have written something, and the error `no
+    /// leader` would mean that they have not.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
         let has_leader = member.status.leader.is_some();
         let mut shared = self.shared.borrow_mut();
@@ -192,7 +191,7 @@ impl Calls {
         self.ready.push_back(call);
     }
 
-    /// The transport has taken bytes of replies.
+    /// The transport has consumed `bytes` of replies, which may end the backpressure.
     pub fn taken(&mut self, call: CallId, bytes: usize) {
         let Some(task) = self.tasks.get(&call) else { return };
         let mut inbox = task.inbox.borrow_mut();
@@ -203,7 +202,7 @@ impl Calls {
         }
     }
 
-    /// The client does not want the reply any more. The call ends, after work that is [shielded](Call::shield).
+    /// Cancels a call for its client. [Shielded](Call::shield) work completes first.
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.get(&call) else { return };
         if task.inbox.borrow().is_shielded {

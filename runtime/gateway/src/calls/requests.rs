@@ -14,7 +14,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
-    client::{Ask, Outcome},
+    client::{ExecutionMode, Outcome},
     message::{Body, ClientRequest, ClientResponse, ReadMode},
 };
 use iosdb_store::{Transaction, encode_list};
@@ -29,18 +29,26 @@ fn empty_request() -> Bytes {
 
 impl Call {
     /// Executes a request of the store. Returns the current revision and the store's reply.
-    pub async fn execute(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
-        error::result_of(self.submit(ask, payload, false).await?)
+    pub async fn execute(&self, execution_mode: ExecutionMode, payload: Bytes) -> Result<(Revision, Bytes), Error> {
+        error::result_of(self.submit(execution_mode, payload, false).await?)
     }
 
-    /// As [`Call::execute`], but ahead of others.
-    pub async fn execute_urgently(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
-        error::result_of(self.submit(ask, payload, true).await?)
+    /// Like [`Call::execute`], but on the session for urgent requests.
+    pub async fn execute_urgently(
+        &self,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+    ) -> Result<(Revision, Bytes), Error> {
+        error::result_of(self.submit(execution_mode, payload, true).await?)
     }
 
-    /// Executes a request that changes nothing. As soon as this member has no leader, its own state answers instead.
-    pub async fn execute_or_read_locally(&self, ask: Ask, payload: Bytes) -> Result<(Revision, Bytes), Error> {
-        let (mut execution, mut check_at) = (pin!(self.execute(ask, payload.clone())), Time::ZERO);
+    /// Executes a read-only request. Falls back to a stale local read as soon as this member has no leader.
+    pub async fn execute_or_read_locally(
+        &self,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+    ) -> Result<(Revision, Bytes), Error> {
+        let (mut execution, mut check_at) = (pin!(self.execute(execution_mode, payload.clone())), Time::ZERO);
         let executed = poll_fn(|context| {
             if self.member(|member| member.status.leader.is_none()) {
                 return Poll::Ready(None);
@@ -52,24 +60,29 @@ impl Call {
         });
         match executed.await {
             Some(result) => result,
-            None => self.execute(Ask::Read(ReadMode::Stale), payload).await,
+            None => self.execute(ExecutionMode::Read(ReadMode::Stale), payload).await,
         }
     }
 
     /// The current revision of the cluster.
     pub async fn current_revision(&self) -> Result<Revision, Error> {
-        Ok(self.execute(Ask::Read(ReadMode::Leader), empty_request()).await?.0)
+        Ok(self.execute(ExecutionMode::Read(ReadMode::Leader), empty_request()).await?.0)
     }
 
-    /// The revision that an empty transaction finds. As a write, it adds an entry to the log. Without a leader, it is
-    /// the revision of this member.
-    pub async fn latest_revision(&self, ask: Ask) -> Result<Revision, Error> {
-        Ok(self.execute_or_read_locally(ask, empty_request()).await?.0)
+    /// The revision returned by an empty transaction, which as a write adds a log entry. Without a leader, returns the
+    /// local revision.
+    pub async fn latest_revision(&self, execution_mode: ExecutionMode) -> Result<Revision, Error> {
+        Ok(self.execute_or_read_locally(execution_mode, empty_request()).await?.0)
     }
 
     /// Executes a request of the store. An error means that it was not sent.
-    pub async fn submit(&self, ask: Ask, payload: Bytes, is_urgent: bool) -> Result<Outcome, Error> {
-        if ask != Ask::Read(ReadMode::Stale) && self.member(MemberStatus::is_learner) {
+    pub async fn submit(
+        &self,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+        is_urgent: bool,
+    ) -> Result<Outcome, Error> {
+        if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.member(MemberStatus::is_learner) {
             return Err(error::AT_LEARNER);
         }
         let request = self.begin(|shared, id| {
@@ -77,7 +90,7 @@ impl Call {
             shared.sessions.submit(
                 shared.now,
                 id,
-                StoreRequest { ask, caller: self.caller.clone(), payload, deadline, is_urgent },
+                StoreRequest { execution_mode, caller: self.caller.clone(), payload, deadline, is_urgent },
             );
         });
         match self.completion(request).await {
@@ -92,12 +105,18 @@ impl Call {
             shared.sessions.submit(
                 shared.now,
                 id,
-                StoreRequest { ask: Ask::Write, caller: self.caller.clone(), payload, deadline, is_urgent: true },
+                StoreRequest {
+                    execution_mode: ExecutionMode::Write,
+                    caller: self.caller.clone(),
+                    payload,
+                    deadline,
+                    is_urgent: true,
+                },
             );
         });
     }
 
-    /// Sends the node a request that needs no session, and waits for its response. `request` gets its tag.
+    /// Sends the node a request that needs no session, and waits for its response. `request` builds it from a tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         match self
             .completion(self.begin(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))

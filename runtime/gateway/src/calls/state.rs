@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How often calls that depend on a leader check whether there is one.
 pub(super) const LEADER_CHECK_INTERVAL: Span = Span::secs(1);
 
-/// What the calls have for the gateway.
+/// An output of the calls for the gateway.
 #[derive(Debug)]
 pub(crate) enum CallOutput {
     Message(CallId, Bytes),
@@ -28,7 +28,7 @@ pub(crate) enum CallOutput {
     Executed(HttpRequestId, Outcome),
 }
 
-/// Who waits for a request or watch.
+/// The recipient of the responses to a request or watch.
 #[derive(Clone, Copy)]
 pub(super) enum Owner {
     Call(CallId),
@@ -37,7 +37,7 @@ pub(super) enum Owner {
 
 pub(super) struct Shared {
     pub now: Time,
-    /// Of the URLs at which members speak the protocol of etcd.
+    /// The scheme of the members' URLs for etcd clients.
     pub scheme: &'static str,
     pub version: Version,
     /// `None` while the member is starting.

@@ -17,11 +17,11 @@ use std::{
 
 const GRPC: &str = "application/grpc";
 /// Messages up to this size are sent together with their prefix.
-const SMALL: usize = 4 << 10;
+const COALESCE_MAX: usize = 4 << 10;
 /// Setting up the decompression of a message takes about as long as producing this many bytes.
 const GZIP_SETUP: usize = 16 << 10;
 
-/// Whether a request is a call of gRPC. Other clients take the status 200 of a failed call for success.
+/// Whether a request is a call of gRPC. Other HTTP clients take the status 200 of a failed call for success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(GRPC.as_bytes()));
     request.method() == Method::POST && matches!(suffix, Some([] | [b'+' | b';', ..]))
@@ -30,8 +30,8 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
 pub(super) struct Stream {
     /// `None` after the last message of the client.
     body: Option<RecvStream>,
-    /// The beginning of a message, or a compressed message with everything after it.
-    arrived: BytesMut,
+    /// An incomplete message, or a compressed message and all bytes after it.
+    buffer: BytesMut,
     /// Messages may be compressed.
     has_gzip: bool,
     has_message: bool,
@@ -64,7 +64,7 @@ impl Stream {
         }
         Self {
             body: end.is_none().then(|| request.into_body()),
-            arrived: BytesMut::new(),
+            buffer: BytesMut::new(),
             has_gzip,
             has_message: false,
             respond,
@@ -74,7 +74,7 @@ impl Stream {
         }
     }
 
-    /// Takes the messages that have arrived. `has_resets` tells that the client has cancelled some of its calls.
+    /// Takes the messages that have arrived. `has_resets` means that the client has cancelled some of its calls.
     pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
         if self.body.is_none() && has_resets && self.is_reset(context) {
             self.cancel(stream, error::CANCELLED, events);
@@ -100,7 +100,7 @@ impl Stream {
 
     /// Reports the end of the client's messages, once all of them are delivered.
     fn end_messages(&mut self, stream: u32, events: &mut Vec<Event>) {
-        if self.arrived.is_empty() {
+        if self.buffer.is_empty() {
             events.push(Event::End { stream });
         } else if !self.has_compressed() {
             self.cancel(stream, error::INCOMPLETE_MESSAGE, events);
@@ -109,21 +109,20 @@ impl Stream {
 
     /// Whether a message waits for [`Stream::decompress`].
     pub fn has_compressed(&self) -> bool {
-        grpc::is_compressed(&self.arrived)
-            && message_length(&self.arrived)
-                .is_ok_and(|length| length.is_some_and(|length| length <= self.arrived.len()))
+        grpc::is_compressed(&self.buffer)
+            && message_length(&self.buffer).is_ok_and(|length| length.is_some_and(|length| length <= self.buffer.len()))
     }
 
     /// Delivers the compressed message that waits, and the plain ones after it. Returns the work in bytes.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
-        let length = message_length(&self.arrived).ok().flatten().expect("the message is complete");
-        let (compressed, mut plain) = (self.arrived.split_to(length), Vec::new());
+        let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
+        let (compressed, mut plain) = (self.buffer.split_to(length), Vec::new());
         let result = grpc::gunzip(&compressed[PREFIX..], MESSAGE_MAX, &mut plain);
         let work = GZIP_SETUP + length + plain.len();
         let result = result.and_then(|()| {
             self.has_message = true;
             events.push(Event::Message { stream, message: plain.into() });
-            self.take_arrived(stream, events)
+            self.take_buffered(stream, events)
         });
         match result {
             Err(error) => self.cancel(stream, error, events),
@@ -133,10 +132,10 @@ impl Stream {
         work
     }
 
-    /// Ends the call with an error, which the client may not want to know.
+    /// Ends the call with an error, and discards its buffers.
     fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
         self.body = None;
-        self.arrived = BytesMut::new();
+        self.buffer = BytesMut::new();
         self.unsent.clear();
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
@@ -145,23 +144,23 @@ impl Stream {
     /// Takes the messages out of received data, up to the first compressed one.
     fn take(&mut self, stream: u32, mut data: Bytes, events: &mut Vec<Event>) -> Result<(), Error> {
         // Most data has whole messages, which need no copy.
-        while self.arrived.is_empty()
+        while self.buffer.is_empty()
             && let Some(length) = self.plain_length(&data)?
         {
             self.deliver(stream, data.split_to(length), events);
         }
-        self.arrived.extend_from_slice(&data);
-        self.take_arrived(stream, events)
+        self.buffer.extend_from_slice(&data);
+        self.take_buffered(stream, events)
     }
 
-    fn take_arrived(&mut self, stream: u32, events: &mut Vec<Event>) -> Result<(), Error> {
-        while let Some(length) = self.plain_length(&self.arrived)? {
-            let message = self.arrived.split_to(length).freeze();
+    fn take_buffered(&mut self, stream: u32, events: &mut Vec<Event>) -> Result<(), Error> {
+        while let Some(length) = self.plain_length(&self.buffer)? {
+            let message = self.buffer.split_to(length).freeze();
             self.deliver(stream, message, events);
         }
-        if self.arrived.is_empty() {
+        if self.buffer.is_empty() {
             // The buffer is shared with the messages, and would keep their memory as long as the call runs.
-            self.arrived = BytesMut::new();
+            self.buffer = BytesMut::new();
         }
         Ok(())
     }
@@ -180,14 +179,14 @@ impl Stream {
         events.push(Event::Message { stream, message });
     }
 
-    /// Whether the client has to take a part of the reply, or to complete a message, before the call goes on.
+    /// Whether the call is blocked on its client, which must read a part of the reply or complete a message.
     pub fn waits_for_client(&self) -> bool {
-        let is_incomplete = !self.has_message || !self.arrived.is_empty();
+        let is_incomplete = !self.has_message || !self.buffer.is_empty();
         !self.unsent.is_empty() || (self.body.is_some() && is_incomplete)
     }
 
-    pub fn held(&self) -> usize {
-        self.arrived.len() + self.unsent.iter().map(Bytes::len).sum::<usize>()
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.len() + self.unsent.iter().map(Bytes::len).sum::<usize>()
     }
 
     fn is_reset(&mut self, context: &mut Context<'_>) -> bool {
@@ -200,7 +199,7 @@ impl Stream {
     /// Queues a message of the reply.
     pub fn queue(&mut self, message: Bytes, shared: &mut SharedReplies) {
         let prefix = grpc::prefix(&message);
-        if message.len() <= SMALL {
+        if message.len() <= COALESCE_MAX {
             self.unsent.push_back(Bytes::from([&prefix, &message[..]].concat()));
         } else {
             let (header, body) = shared.split(message);
@@ -208,7 +207,7 @@ impl Stream {
         }
     }
 
-    /// Gives `h2` as much as the client takes. Returns the number of bytes.
+    /// Passes `h2` as much as flow control allows. Returns the number of bytes.
     pub fn send(&mut self) -> usize {
         let mut taken = 0;
         while let Some(part) = self.unsent.front_mut() {
@@ -234,7 +233,7 @@ impl Stream {
         self.unsent.is_empty() && self.end.is_some()
     }
 
-    /// Sends the result of the call. Errors mean that the client does not want it any more.
+    /// Sends the status of the call. Errors are ignored: they mean that the client has reset the stream.
     pub fn finish(&mut self) {
         let result = self.end.take().expect("the call has ended");
         let mut status = HeaderMap::new();

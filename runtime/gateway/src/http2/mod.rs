@@ -1,14 +1,14 @@
-//! One connection: HTTP/2 as a state machine over bytes. A stream has a [`call`] of gRPC or a [`plain`] request, by its
-//! content type: with TLS, curl, browsers and programs in Go choose HTTP/2 for everything.
+//! One connection: HTTP/2 as a state machine over bytes. A stream carries a [`call`] of gRPC or a [`plain`] request,
+//! depending on its content type: with TLS, curl, browsers and programs in Go choose HTTP/2 for everything.
 //!
-//! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls it until nothing moves, so its wakers are
-//! not needed.
+//! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls it until it makes no more progress, so its
+//! wakers are not needed.
 //!
-//! A message is sent only as far as the client's flow control allows, and the rest waits here. `h2` in turn writes
-//! only while little data waits for the socket, and until then it gets no more.
+//! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
+//! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
 //!
-//! A connection where nothing moves is closed after [`IDLE_TIMEOUT`], unless only this member is to blame: a watch may
-//! wait for events for ever, but a client that neither takes its replies nor completes its requests may not.
+//! A connection without progress is closed after [`IDLE_TIMEOUT`], unless all its calls wait for this member. So a
+//! watch may wait for events indefinitely, but a client that stops reading replies or sending its request times out.
 
 mod call;
 mod plain;
@@ -35,10 +35,10 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Calls on one connection at the same time. Clients make further ones wait.
+/// Maximum number of concurrent streams on one connection. Clients queue further calls.
 const STREAMS_MAX: u32 = 2048;
 const HEADERS_MAX: u32 = 16 << 10;
-/// What a client may send before it has to wait for this member: for one call, and for all of them.
+/// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// How long a connection may have no call, or only calls that wait for the client.
@@ -47,32 +47,32 @@ const IDLE_TIMEOUT: Span = Span::secs(300);
 /// cannot make it render thousands of pages at once, or read thousands of values that the client does not take.
 const DRIVER_REQUESTS_MAX: usize = 32;
 
-enum Stage {
+enum ConnectionPhase {
     Handshake(Handshake<Pipe, Bytes>),
     Open(server::Connection<Pipe, Bytes>),
 }
 
-pub(crate) struct Connection {
+pub(crate) struct Http2Connection {
     since: Time,
     pipe: Pipe,
     filter: authority::Filter,
-    stage: Stage,
+    phase: ConnectionPhase,
     names: Rc<Names>,
     calls: BTreeMap<u32, call::Stream>,
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that may still wait inside `h2`.
     outgoing: usize,
-    /// The client has cancelled calls. `h2` tells for each call, and only if asked.
+    /// The client has reset streams. `h2` reports that only when each stream is polled.
     has_resets: bool,
-    /// When the last call, message or part of a reply came or went.
-    moved_at: Time,
-    /// There is a call that waits for its client, or none at all.
+    /// Time of the last progress: a call, a message or a part of a reply.
+    last_progress_at: Time,
+    /// The connection has no call, or has one that is blocked on its client.
     is_idle: bool,
-    /// When the client was told to close the connection.
+    /// When `GOAWAY` was sent because of the idle timeout.
     retired_at: Option<Time>,
 }
 
-impl Connection {
+impl Http2Connection {
     pub fn new(since: Time, names: Rc<Names>) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
@@ -82,19 +82,19 @@ impl Connection {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(pipe.clone());
-        let stage = Stage::Handshake(handshake);
+        let phase = ConnectionPhase::Handshake(handshake);
         let filter = authority::Filter::default();
         Self {
             since,
             pipe,
             filter,
-            stage,
+            phase,
             names,
             calls: BTreeMap::new(),
             plain: BTreeMap::new(),
             outgoing: 0,
             has_resets: false,
-            moved_at: since,
+            last_progress_at: since,
             is_idle: true,
             retired_at: None,
         }
@@ -102,7 +102,7 @@ impl Connection {
 
     /// Lets `h2` read and write, and accepts calls. Returns whether there were any.
     fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, Closed> {
-        let Stage::Open(connection) = &mut self.stage else { unreachable!("the handshake is complete") };
+        let ConnectionPhase::Open(connection) = &mut self.phase else { unreachable!("the handshake is complete") };
         let mut is_accepting = false;
         while let Poll::Ready(next) = connection.poll_accept(context) {
             let (request, respond) = next.ok_or("closed by the client")?.map_err(|error| error.to_string())?;
@@ -119,14 +119,14 @@ impl Connection {
 
     fn receive_requests(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
         let has_resets = self.has_resets;
-        // While `h2` cannot write, it may not have read them yet.
+        // While `h2` cannot write, it may not have read the resets yet.
         self.has_resets &= self.pipe.is_full();
         for (number, stream) in &mut self.calls {
             stream.receive(*number, has_resets, context, events);
         }
         self.plain.retain(|number, stream| {
             stream.receive(*number, has_resets, context, events);
-            !stream.is_over
+            !stream.is_finished
         });
         let mut at_driver = self.plain.values().filter(|stream| stream.is_for_driver).count();
         for (number, stream) in &mut self.plain {
@@ -154,18 +154,18 @@ impl Connection {
             if taken > 0 {
                 events.push(Event::Taken { stream: *number, bytes: taken });
             }
-            let is_over = stream.has_ended();
-            if is_over {
+            let is_finished = stream.has_ended();
+            if is_finished {
                 stream.finish();
             }
-            is_sending |= is_over || taken > 0;
-            !is_over
+            is_sending |= is_finished || taken > 0;
+            !is_finished
         });
         self.plain.retain(|number, stream| {
             let sent = stream.send(*number, events);
             self.outgoing += sent.unwrap_or_default();
-            is_sending |= stream.is_over || sent.is_some();
-            !stream.is_over
+            is_sending |= stream.is_finished || sent.is_some();
+            !stream.is_finished
         });
         self.is_idle = (self.calls.is_empty() && self.plain.is_empty())
             || self.calls.values().any(call::Stream::waits_for_client)
@@ -174,7 +174,7 @@ impl Connection {
     }
 }
 
-impl Protocol for Connection {
+impl Protocol for Http2Connection {
     fn receive(&mut self, bytes: &[u8]) {
         self.pipe.receive(|input| self.filter.pass(bytes, input));
         self.has_resets |= self.filter.take_reset();
@@ -185,26 +185,30 @@ impl Protocol for Connection {
     }
 
     fn deadline(&self) -> Option<Time> {
-        match (&self.stage, self.retired_at) {
-            (Stage::Handshake(_), _) => Some(self.since + RECEIVE_TIMEOUT),
-            (Stage::Open(_), Some(retired_at)) => Some(retired_at + RECEIVE_TIMEOUT),
-            (Stage::Open(_), None) => self.is_idle.then_some(self.moved_at + IDLE_TIMEOUT),
+        match (&self.phase, self.retired_at) {
+            (ConnectionPhase::Handshake(_), _) => Some(self.since + RECEIVE_TIMEOUT),
+            (ConnectionPhase::Open(_), Some(retired_at)) => Some(retired_at + RECEIVE_TIMEOUT),
+            (ConnectionPhase::Open(_), None) => self.is_idle.then_some(self.last_progress_at + IDLE_TIMEOUT),
         }
     }
 
-    fn held(&self) -> usize {
-        let streams = self.calls.values().map(call::Stream::held).chain(self.plain.values().map(plain::Stream::held));
+    fn buffered_bytes(&self) -> usize {
+        let streams = self
+            .calls
+            .values()
+            .map(call::Stream::buffered_bytes)
+            .chain(self.plain.values().map(plain::Stream::buffered_bytes));
         self.pipe.unread() + self.outgoing + streams.sum::<usize>()
     }
 
     fn stop(&mut self) {
-        if let Stage::Open(connection) = &mut self.stage {
+        if let ConnectionPhase::Open(connection) = &mut self.phase {
             connection.graceful_shutdown();
         }
     }
 
     fn retire(&mut self, now: Time) -> bool {
-        let is_first = matches!(self.stage, Stage::Open(_)) && self.retired_at.is_none();
+        let is_first = matches!(self.phase, ConnectionPhase::Open(_)) && self.retired_at.is_none();
         if is_first {
             self.stop();
             self.retired_at = Some(now);
@@ -248,9 +252,11 @@ impl Protocol for Connection {
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
         let context = &mut Context::from_waker(Waker::noop());
-        if let Stage::Handshake(handshake) = &mut self.stage {
+        if let ConnectionPhase::Handshake(handshake) = &mut self.phase {
             match Pin::new(handshake).poll(context) {
-                Poll::Ready(connection) => self.stage = Stage::Open(connection.map_err(|error| error.to_string())?),
+                Poll::Ready(connection) => {
+                    self.phase = ConnectionPhase::Open(connection.map_err(|error| error.to_string())?)
+                }
                 Poll::Pending => return Ok(()),
             }
         }
@@ -260,7 +266,7 @@ impl Protocol for Connection {
             self.receive_requests(context, events);
             let is_sending = self.send_replies(events);
             if is_sending || events.len() > before {
-                self.moved_at = now;
+                self.last_progress_at = now;
             }
             if !is_sending && !is_accepting {
                 return Ok(());
@@ -269,7 +275,7 @@ impl Protocol for Connection {
     }
 }
 
-/// Gives `h2` as much of `part` as the client takes, and leaves the rest. Returns the number of bytes.
+/// Passes `h2` as much of `part` as flow control allows, and leaves the rest. Returns the number of bytes.
 fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
     let before = part.len();
     while !part.is_empty() {

@@ -1,4 +1,4 @@
-//! A stream of HTTP/2 with a request that is no gRPC: a page, a key, or a call in JSON.
+//! A stream of HTTP/2 with a request other than gRPC: a page, a key, or a call in JSON.
 
 use super::send_part;
 use crate::{
@@ -27,23 +27,23 @@ pub(super) struct Stream {
     received: usize,
     /// The response has no body, because the method is HEAD.
     is_head: bool,
-    /// The driver answers the request, so it is no call.
+    /// The driver answers the request, so it starts no call.
     pub is_for_driver: bool,
     pub exchange: Exchange,
     respond: SendResponse<Bytes>,
     /// `None` until the head of the response is sent.
     reply: Option<SendStream<Bytes>>,
-    pub is_over: bool,
+    pub is_finished: bool,
 }
 
 impl Stream {
     pub fn new(request: Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Self {
         let (head, body) = request.into_parts();
         if head.headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
-            let mut go_on = Response::new(());
-            *go_on.status_mut() = StatusCode::CONTINUE;
+            let mut interim = Response::new(());
+            *interim.status_mut() = StatusCode::CONTINUE;
             // An error means that the client has cancelled the request, which its body reports.
-            let _ = respond.send_informational(go_on);
+            let _ = respond.send_informational(interim);
         }
         Self {
             is_head: head.method == Method::HEAD,
@@ -54,11 +54,11 @@ impl Stream {
             exchange: Exchange::default(),
             respond,
             reply: None,
-            is_over: false,
+            is_finished: false,
         }
     }
 
-    /// Collects the body. `has_resets` tells that the client has cancelled some of its requests.
+    /// Collects the body. `has_resets` means that the client has cancelled some of its requests.
     pub fn receive(&mut self, stream: u32, has_resets: bool, context: &mut Context<'_>, events: &mut Vec<Event>) {
         while let (Some(body), Some(request)) = (&mut self.body, &mut self.request) {
             match body.poll_data(context) {
@@ -94,7 +94,7 @@ impl Stream {
     }
 
     fn cancel(&mut self, stream: u32, events: &mut Vec<Event>) {
-        (self.body, self.request, self.is_over) = (None, None, true);
+        (self.body, self.request, self.is_finished) = (None, None, true);
         events.push(Event::Cancel { stream });
     }
 
@@ -109,10 +109,11 @@ impl Stream {
         self.exchange.serve(stream, request.map(Bytes::from), names, events);
     }
 
-    /// Gives `h2` as much of the response as the client takes. Returns the number of bytes, if anything was given.
+    /// Passes `h2` as much of the response as flow control allows. Returns the number of bytes, or `None` without
+    /// progress.
     pub fn send(&mut self, stream: u32, events: &mut Vec<Event>) -> Option<usize> {
         let mut sent = None;
-        if self.is_over {
+        if self.is_finished {
             return sent;
         }
         if let Some(mut head) = self.exchange.head.take() {
@@ -121,7 +122,7 @@ impl Stream {
                 head.headers_mut().insert(CONTENT_LENGTH, length.into());
             }
             match self.respond.send_response(head, self.is_head) {
-                Ok(_) if self.is_head => self.is_over = true,
+                Ok(_) if self.is_head => self.is_finished = true,
                 Ok(reply) => self.reply = Some(reply),
                 Err(_) => self.cancel(stream, events),
             }
@@ -140,19 +141,19 @@ impl Stream {
             self.exchange.parts.pop_front();
         }
         if self.exchange.is_complete {
-            // An error means that the client does not want the response any more.
+            // An error means that the client has reset the stream.
             let _ = reply.send_data(Bytes::new(), true);
-            self.is_over = true;
+            self.is_finished = true;
         }
         sent
     }
 
-    /// Whether the client has to complete the request, or to take a part of the response.
+    /// Whether the stream is blocked on its client, which must complete the request or read a part of the response.
     pub fn waits_for_client(&self) -> bool {
         self.body.is_some() || !self.exchange.parts.is_empty()
     }
 
-    pub fn held(&self) -> usize {
-        self.request.as_ref().map_or(0, |request| request.body().len()) + self.exchange.held()
+    pub fn buffered_bytes(&self) -> usize {
+        self.request.as_ref().map_or(0, |request| request.body().len()) + self.exchange.buffered_bytes()
     }
 }

@@ -12,27 +12,27 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    client::Ask,
+    client::ExecutionMode,
     message::{Alarm, AlarmKind, Storage},
 };
 use iosdb_store::{List, Operation};
 
-pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Error> {
-    let kind = match asked.alarm() {
+pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResponse, Error> {
+    let kind = match alarm_request.alarm() {
         AlarmType::None => None,
         AlarmType::Nospace => Some(AlarmKind::NoSpace),
         AlarmType::Corrupt => Some(AlarmKind::Corrupt),
     };
-    let alarms = match (asked.action(), kind) {
+    let alarms = match (alarm_request.action(), kind) {
         (AlarmAction::Get, _) => {
             check_writable(call).await?;
             call.member(active).into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).collect()
         }
         (_, None) => Vec::new(),
         (action, Some(kind)) => {
-            let (alarm, is_active) = (Alarm { member: asked.member_id, kind }, action == AlarmAction::Activate);
+            let (alarm, is_active) = (Alarm { member: alarm_request.member_id, kind }, action == AlarmAction::Activate);
             let was_raised = call.member(|member| member.usage.alarms.contains(&alarm));
-            let (_, reply) = call.execute(Ask::Write, request(Operation::Alarm { alarm, is_active })).await?;
+            let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;
             // The answer to a deactivation lists only what has really ended.
             Vec::from_iter((is_active || was_raised).then_some(alarm))
@@ -42,15 +42,15 @@ pub async fn alarm(call: &Call, asked: AlarmRequest) -> Result<AlarmResponse, Er
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
-/// `etcdctl endpoint health` relies on the list of alarms to fail where nothing can be written: in etcd it goes through
-/// the log. A refresh of no leases changes nothing, is allowed by every alarm, and does not wait behind other writes.
+/// `etcdctl endpoint health` expects the alarm list to fail if writes fail, because in etcd it goes through the log. A
+/// refresh of no leases changes nothing, is allowed by every alarm, and does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
     if let Some(text) = call.member(disk_error) {
         return Err(Error::with(Code::Unavailable, text));
     }
     // A full disk has an alarm, which the client must see.
     if call.member(|member| member.storage != Storage::Full) {
-        call.execute_urgently(Ask::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
+        call.execute_urgently(ExecutionMode::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
     }
     Ok(())
 }

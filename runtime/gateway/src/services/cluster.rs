@@ -11,13 +11,13 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    Addresses, Change, Disk, Edit, EditError, NodeId, NodeSet, Progress, Roster, Span, Time,
+    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Roster, RosterDisk, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
-/// How long a change may take. `etcdctl` waits for 5 s, and is to get the reason of a refusal.
+/// The timeout of a membership change. It is below the 5 s of `etcdctl`, so that the reason of a refusal arrives.
 const CHANGE_TIMEOUT: Span = Span::secs(3);
-/// The time that a change gets to take effect, even if it was accepted just before the timeout.
+/// Minimum time for a change to take effect, even if it was accepted just before the timeout.
 const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
 const POLL_INTERVAL: Span = Span::millis(20);
 
@@ -29,10 +29,10 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
 
-/// Gives a vote to the learner with this peer address. As a learner, it is added already.
+/// Promotes the learner with this peer address. A request to add a learner changes nothing.
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
     let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
-    let has_address = |(_, disk): &(&NodeId, &Disk)| disk.addresses.peer.as_ref() == Some(&peer);
+    let has_address = |(_, disk): &(&NodeId, &RosterDisk)| disk.addresses.peer.as_ref() == Some(&peer);
     if roster.voters.iter().any(|voter| has_address(&voter)) {
         return Err(error::PEER_URL_EXISTS);
     }
@@ -63,8 +63,8 @@ pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRe
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
     let (peer, roster) = (peer_address(&update.peer_ur_ls)?, roster(call).await?);
     let id = voter(&roster, update.id)?;
-    let mut for_clients = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
-    if for_clients.any(|address| address.as_ref() == Some(&peer)) {
+    let mut client_addresses = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
+    if client_addresses.any(|address| address.as_ref() == Some(&peer)) {
         return Err(invalid_peer_address(&peer, "a member serves clients there"));
     }
     let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
@@ -82,8 +82,8 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
 }
 
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the roster after
-/// that. A refusal is reported only at the timeout, because its reason may end: a learner catches up, or a leader hands
-/// over.
+/// that. A refusal is reported only at the timeout, because its cause may be transient: a learner catches up, or
+/// leadership is transferred.
 async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     if call.member(MemberStatus::is_learner) {
         return Err(error::AT_LEARNER);
@@ -103,15 +103,15 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
                 let request =
                     Admin::ChangeMembers { change: Box::new(change.clone()), force: before.voters.len() == 1 };
                 match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
-                    ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => not_done(refusal),
+                    ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
                     ClientResponse::Refused { refusal, .. } if refusal.never_queued() => {
                         Refusal::NotLeader { leader: None }.into()
                     }
                     _ => return await_epoch(call, &change, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
                 }
             }
-            Err(error @ EditError::NotJoined(_)) => not_done(error),
-            Err(error) => return Err(not_done(error)),
+            Err(error @ EditError::NotJoined(_)) => change_refused(error),
+            Err(error) => return Err(change_refused(error)),
         };
         if call.now() >= deadline {
             return Err(error);
@@ -125,22 +125,22 @@ async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Ros
     loop {
         let roster = roster(call).await?;
         match roster.progress_of(change) {
-            Progress::Done => return Ok(roster),
-            Progress::Lost => {
-                return Err(not_done(format!("another change came first; epoch {} is in force", change.epoch)));
+            ChangeProgress::Done => return Ok(roster),
+            ChangeProgress::Lost => {
+                return Err(change_refused(format!("another change came first; epoch {} is in force", change.epoch)));
             }
-            Progress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
-            Progress::Pending | Progress::Unknown => return Err(Refusal::Deposed { leader: None }.into()),
+            ChangeProgress::Pending if call.now() < deadline => call.sleep(POLL_INTERVAL).await,
+            ChangeProgress::Pending | ChangeProgress::Unknown => return Err(Refusal::Deposed { leader: None }.into()),
         }
     }
 }
 
-fn not_done(why: impl ToString) -> Error {
+fn change_refused(why: impl ToString) -> Error {
     Error::with(Code::FailedPrecondition, why.to_string())
 }
 
-/// The learners that would be further members. The others wait for the votes of lost disks.
-fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &Disk)> {
+/// The learners with new ids. The other learners replace the lost disks of voters.
+fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &RosterDisk)> {
     roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
 }
 
@@ -150,7 +150,7 @@ fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
 }
 
 fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
-    let member = |(id, Disk { addresses, .. }): (&NodeId, &Disk)| etcdserverpb::Member {
+    let member = |(id, RosterDisk { addresses, .. }): (&NodeId, &RosterDisk)| etcdserverpb::Member {
         id: member_id(*id),
         name: id.to_string(),
         peer_ur_ls: addresses.peer.iter().map(|peer| format!("http://{peer}")).collect(),

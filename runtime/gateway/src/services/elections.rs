@@ -9,7 +9,7 @@ use crate::{
         ResignRequest, ResignResponse,
     },
 };
-use iosdb_core::{LeaseId, Revision, client::Ask};
+use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store::{
     Operation, Transaction,
     recipes::{Contender, Fence, Observer},
@@ -41,7 +41,7 @@ pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse
 async fn write_as(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> Result<(Revision, bool), Error> {
     let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
     let transaction = Transaction::default().when(fence.compare()).then(operation);
-    let (revision, reply) = call.execute(Ask::Write, request(transaction.operation())).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(transaction.operation())).await?;
     let OperationResult::Branch { held, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     Ok((revision, held))
 }

@@ -11,7 +11,7 @@ use iosdb_core::Span;
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// The name for probes that restart a member. It is serving as long as the member answers, as `/livez`.
+/// The service name for liveness probes. Like `/livez`, it is serving as long as the member responds.
 const LIVENESS: &str = "liveness";
 const CHECK_INTERVAL: Span = Span::secs(1);
 

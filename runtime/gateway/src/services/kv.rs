@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, client::Ask};
+use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store::{Attach, Operation, Put};
 
 /// `etcdctl endpoint health` reads this key, whether it exists or not.
@@ -35,7 +35,7 @@ async fn read_range(call: &Call, request: &RangeRequest, strategy: ReadStrategy)
     };
     let mut partial = ranges::take(request, strategy, &reply, &mut results(&reply)?.into_iter())?;
     if !partial.is_complete() {
-        partial.read_rest(call, request, revision).await?;
+        partial.read_remaining(call, request, revision).await?;
     }
     Ok(RangeResponse { header: call.header(revision), ..partial.finish(request) })
 }
@@ -70,7 +70,7 @@ pub(super) fn put_response(reply: &Bytes, result: &OperationResult<'_>) -> Resul
 
 pub async fn put(call: &Call, put: PutRequest) -> Result<PutResponse, Error> {
     check_put(&put)?;
-    let (revision, reply) = call.execute(Ask::Write, request(put_operation(&put))).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(put_operation(&put))).await?;
     Ok(PutResponse { header: call.header(revision), ..put_response(&reply, &only_result(&reply)?)? })
 }
 
@@ -88,7 +88,7 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
     if delete.key.is_empty() {
         return Err(error::EMPTY_KEY);
     }
-    let (revision, reply) = call.execute(Ask::Write, request(delete_operation(&delete))).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(delete_operation(&delete))).await?;
     Ok(DeleteRangeResponse { header: call.header(revision), ..delete_response(&reply, &only_result(&reply)?)? })
 }
 
@@ -96,7 +96,7 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResp
     let rewrites = transactions::check(&transaction)?;
     let execute = async |strategy| execute_transaction(call, &transaction, rewrites, strategy).await;
     if transactions::writes(&transaction) {
-        execute(ReadStrategy::AtOnce).await
+        execute(ReadStrategy::SingleRequest).await
     } else {
         ReadStrategy::choose(execute).await
     }
@@ -111,7 +111,7 @@ async fn execute_transaction(
     let (mode, payload) = transactions::encode(transaction, rewrites, strategy, compacted(call));
     let (revision, reply) = call.execute(mode, payload).await?;
     let mut partial = transactions::take(transaction, strategy, &reply, only_result(&reply)?)?;
-    partial.read_rest(call, revision).await?;
+    partial.read_remaining(call, revision).await?;
     let mut response = partial.response;
     transactions::add_headers(&mut response, revision);
     Ok(TxnResponse { header: call.header(revision), ..response })
@@ -127,7 +127,7 @@ pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<Compacti
         return Ok(CompactionResponse { header: call.header(call.current_revision().await?) });
     }
     let revision = Revision(compact.revision.max(0).cast_unsigned());
-    let (revision, reply) = call.execute(Ask::Write, request(Operation::Compact { revision })).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(Operation::Compact { revision })).await?;
     only_result(&reply)?;
     Ok(CompactionResponse { header: call.header(revision) })
 }

@@ -10,12 +10,12 @@ use crate::{
         LeaseTimeToLiveResponse,
     },
 };
-use iosdb_core::{LeaseId, Span, client::Ask, message::ReadMode};
+use iosdb_core::{LeaseId, Span, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{List, Operation, encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios shortens it to a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
-/// Most leases that are refreshed by one request.
+/// Maximum number of leases refreshed by one request.
 const REFRESHED_MAX: usize = 10_000;
 
 fn lease(id: i64) -> LeaseId {
@@ -32,7 +32,8 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     }
     // The protocol counts in seconds, so a shorter time could not be reported to the client.
     let ttl = Span::secs(grant.ttl.max(1).cast_unsigned());
-    let (revision, reply) = call.execute(Ask::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
+    let (revision, reply) =
+        call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
     let OperationResult::Granted { lease, ttl } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     let (header, id) = (call.header(revision), lease.0.cast_signed());
     Ok(LeaseGrantResponse { header, id, ttl: seconds(ttl), error: String::new() })
@@ -40,13 +41,13 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
 
 pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Error> {
     let operation = Operation::Revoke { lease: lease(revoke.id) };
-    let (revision, reply) = call.execute(Ask::Write, request(operation)).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
     only_result(&reply)?;
     Ok(LeaseRevokeResponse { header: call.header(revision) })
 }
 
-/// Answers refreshes in their order. All that have arrived meanwhile share one request. A lease that does not exist has
-/// 0 seconds left, which is no error.
+/// Answers keep-alives in order. All buffered ones are batched into one request. An unknown lease gets a TTL of 0, not
+/// an error.
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     while let Some(first) = call.message().await {
         let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];
@@ -57,7 +58,7 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
         }
         let leases = encode_list(&ids.iter().copied().map(lease).collect::<Vec<_>>());
         let payload = request(Operation::Refresh { leases: List::new(&leases) });
-        let (revision, reply) = call.execute_urgently(Ask::Write, payload).await?;
+        let (revision, reply) = call.execute_urgently(ExecutionMode::Write, payload).await?;
         let OperationResult::Refreshed(ttls) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
         let header = call.header(revision);
         for (id, ttl) in ids.into_iter().zip(ttls.items()) {
@@ -67,11 +68,11 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// The rest of a lease's time counts in log time, which stands still while the cluster is idle. So this is answered
-/// through the log, as a write is.
+/// The remaining TTL counts in log time, which stands still while the cluster is idle. So this request goes through the
+/// log, like a write.
 pub async fn time_to_live(call: &Call, show: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
     let operation = Operation::ShowLease { lease: lease(show.id), keys: show.keys };
-    let (revision, reply) = call.execute(Ask::Write, request(operation)).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
     let none = LeaseTimeToLiveResponse { header: call.header(revision), id: show.id, ttl: -1, ..Default::default() };
     match only_result(&reply) {
         Ok(OperationResult::Lease { ttl, left, keys, .. }) => {
@@ -88,7 +89,7 @@ pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRespo
     let (mut leases, mut from) = (Vec::new(), LeaseId::NONE);
     loop {
         let payload = request(Operation::Leases { from });
-        let (revision, reply) = call.execute_or_read_locally(Ask::Read(ReadMode::Leader), payload).await?;
+        let (revision, reply) = call.execute_or_read_locally(ExecutionMode::Read(ReadMode::Leader), payload).await?;
         call.collect(reply.len())?;
         let OperationResult::Leases { leases: found, more } = only_result(&reply)? else {
             return Err(error::UNEXPECTED);

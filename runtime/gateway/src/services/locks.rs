@@ -1,4 +1,5 @@
-//! The service `Lock`: a lock for clients without a recipe of their own. It excludes `etcdctl lock` and `ios lock`.
+//! The service `Lock`: a lock for clients without a recipe of their own. It is mutually exclusive with `etcdctl lock`
+//! and `ios lock`.
 
 use super::{OperationResult, only_result, recipes::RecipeDriver, request};
 use crate::{
@@ -7,7 +8,7 @@ use crate::{
     messages::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Span, client::Ask};
+use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode};
 use iosdb_store::{
     Operation,
     recipes::{Contender, ContenderState, Fence},
@@ -25,7 +26,7 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
 /// Waits until a contender has won. Returns the current revision and its key.
 ///
 /// Once its key may exist, a request that times out or finds no leader is retried. After an error the client would call
-/// again with the same lease, and the late cleanup of this call could delete the key of that one.
+/// again with the same lease, and the late cleanup of this call could delete the key of the new call.
 pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
     let mut driver = RecipeDriver::start(call, contender);
     loop {
@@ -46,14 +47,15 @@ pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, E
     if lease != 0 {
         return Ok(LeaseId(lease.cast_unsigned()));
     }
-    let (_, reply) =
-        call.execute(Ask::Write, request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL })).await?;
+    let (_, reply) = call
+        .execute(ExecutionMode::Write, request(Operation::Grant { lease: LeaseId::NONE, ttl: DEFAULT_TTL }))
+        .await?;
     let OperationResult::Granted { lease, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED) };
     Ok(lease)
 }
 
 pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse, Error> {
-    let (revision, reply) = call.execute(Ask::Write, request(Operation::delete(&unlock.key))).await?;
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(Operation::delete(&unlock.key))).await?;
     only_result(&reply)?;
     Ok(UnlockResponse { header: call.header(revision) })
 }

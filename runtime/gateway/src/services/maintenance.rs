@@ -14,7 +14,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Index, NodeId, Revision, Span,
-    client::Ask,
+    client::ExecutionMode,
     journal::SnapshotSeal,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
 };
@@ -23,9 +23,9 @@ use iosdb_store::{
     files::backup::{Encoder, Head},
 };
 
-/// How long a snapshot may take without progress.
+/// The timeout of a snapshot that makes no progress.
 const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
-/// How long to wait before this member is asked again.
+/// Delay before a request to this member is retried.
 const RETRY_AFTER: Span = Span::millis(20);
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
@@ -56,7 +56,7 @@ pub async fn defragment(_: &Call, _: DefragmentRequest) -> Result<DefragmentResp
     Ok(DefragmentResponse::default())
 }
 
-/// A leader may also be asked to keep its role. As in etcd, the reply has no header.
+/// The target may be the current leader. As in etcd, the reply has no header.
 pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
     let members = call.member(|member| member.status.members.clone());
     let target = members.into_iter().find(|node| member_id(*node) == to.target_id);
@@ -76,12 +76,13 @@ pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeade
 /// that have that revision. Also returns the revision itself and the current one.
 async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revision), Error> {
     let mut hash = crc32fast::Hasher::new();
-    // Clients take 0 for a missing hash, and that is the one of nothing.
+    // Clients take 0 for a missing hash, and the CRC of empty input is 0.
     hash.update(b"keys");
     let mut from = Bytes::new();
     loop {
         let range = Range { at, ..Range::new(Keys::From(&from)) };
-        let (current, reply) = call.execute(Ask::Read(ReadMode::Stale), request(Operation::Range(range))).await?;
+        let (current, reply) =
+            call.execute(ExecutionMode::Read(ReadMode::Stale), request(Operation::Range(range))).await?;
         if at == Revision(0) {
             at = current;
         }
@@ -123,7 +124,7 @@ pub async fn hash_kv(call: &Call, of: HashKvRequest) -> Result<HashKvResponse, E
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::NO_MESSAGE)?;
     // A member has no snapshot before the first entry of the log.
-    let current = call.latest_revision(Ask::Write).await?;
+    let current = call.latest_revision(ExecutionMode::Write).await?;
     if call.member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
     }
@@ -139,8 +140,8 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (mut encoder, head) = Encoder::begin(&head);
     send(head.into(), left).await;
     for number in 0..snapshot.seal.blocks() {
-        // A block that is read too early would wait in memory.
-        call.wait_for_room().await;
+        // Apply backpressure first: a block that is read too early would wait in memory.
+        call.wait_for_capacity().await;
         let block = snapshot_block(call, snapshot.seal, number).await?;
         left -= block.len() as u64;
         send(encoder.block(&block).map_err(|_| error::UNEXPECTED)?.into(), left).await;
@@ -178,7 +179,7 @@ async fn snapshot_block(call: &Call, seal: SnapshotSeal, number: u64) -> Result<
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_AFTER).await,
             ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
-            // The member has another snapshot by now.
+            // A newer snapshot has replaced this one.
             _ => return Err(error::SNAPSHOT_REPLACED),
         }
     }

@@ -1,10 +1,10 @@
-//! Reads of keys: etcd answers a range as a whole, even a long one.
+//! Range reads. etcd returns a range in one response, however long it is.
 //!
-//! The store returns a bounded part and the key to continue from. So a long range is read in pieces, all at the
-//! revision of the first one. Its reply also has the number of all keys, which may need a count of its own.
+//! The store returns a bounded part and the key to continue from. So a long range is read in pages, all at the revision
+//! of the first one. Its reply also has the number of all keys, which may need a count of its own.
 //!
 //! The store can sort only what fits into one reply. So it sorts ranges with a limit, and others are sorted here. If a
-//! range with a limit does not fit either, it is read again without a limit, sorted here, and then cut.
+//! range with a limit does not fit either, it is read again without a limit, sorted here, and then truncated.
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
@@ -19,23 +19,23 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{Revision, client::Ask, message::ReadMode};
+use iosdb_core::{Revision, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{By, Codec as _, Found, Operation, Order, Part, Range};
 
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadStrategy {
-    /// By one request. One that also writes cannot be continued in the same state.
-    AtOnce,
-    InPieces,
-    /// In pieces without a limit, to be sorted here.
+    /// In one request, because a transaction that writes cannot be continued in the same state.
+    SingleRequest,
+    Paged,
+    /// In pages without a limit, to be sorted by the gateway.
     Unsorted,
 }
 
 impl ReadStrategy {
-    /// Calls `read`, and once more if the store cannot sort a range.
+    /// Calls `read`, and retries with [`ReadStrategy::Unsorted`] if the store cannot sort a range.
     pub async fn choose<T>(read: impl AsyncFn(Self) -> Result<T, Error>) -> Result<T, Error> {
-        match read(Self::InPieces).await {
+        match read(Self::Paged).await {
             Err(error) if error == error::TOO_LARGE => read(Self::Unsorted).await,
             result => result,
         }
@@ -44,13 +44,14 @@ impl ReadStrategy {
     /// Number of keys to ask for, `None` for all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::Unsorted)?;
-        // The store stops after some time, and does not know whether any key follows. One more key shows that.
-        let is_open = self == Self::InPieces && order(request) == Order::default();
-        Some(limit + u64::from(is_open || is_cut_first(request)))
+        // The store bounds its scan, and may stop without knowing whether a key follows. Reading one extra key shows
+        // that.
+        let is_open = self == Self::Paged && order(request) == Order::default();
+        Some(limit + u64::from(is_open || truncates_before_sort(request)))
     }
 
-    fn sorts_here(self, request: &RangeRequest) -> bool {
-        self.limit(request).is_none() || is_cut_first(request)
+    fn sorts_in_gateway(self, request: &RangeRequest) -> bool {
+        self.limit(request).is_none() || truncates_before_sort(request)
     }
 }
 
@@ -64,9 +65,9 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Who answers it: any member answers a serializable read from its own state.
-pub(super) fn mode(is_serializable: bool) -> Ask {
-    Ask::Read(if is_serializable { ReadMode::Stale } else { ReadMode::Leader })
+/// The read mode: any member serves a serializable read from its local state.
+pub(super) fn mode(is_serializable: bool) -> ExecutionMode {
+    ExecutionMode::Read(if is_serializable { ReadMode::Stale } else { ReadMode::Leader })
 }
 
 /// Appends the operations for a request: one, or two if the keys have to be counted besides.
@@ -77,7 +78,7 @@ pub(super) fn push(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec
     }
 }
 
-/// Whether the number of keys differs from the number of those that are returned.
+/// Whether a separate count is needed, because a limit or filter may hide keys.
 pub(super) fn needs_count(request: &RangeRequest) -> bool {
     let is_limited = request.limit > 0 && !request.range_end.is_empty();
     !request.count_only && (is_limited || is_filtered(request))
@@ -89,7 +90,7 @@ fn is_filtered(request: &RangeRequest) -> bool {
 }
 
 /// With a limit and a sort target, but neither a sort order nor a filter, etcd sorts only the first `limit + 1` keys.
-fn is_cut_first(request: &RangeRequest) -> bool {
+fn truncates_before_sort(request: &RangeRequest) -> bool {
     let has_only_target = request.sort_order == SortOrder::None as i32 && request.sort_target() != SortTarget::Key;
     request.limit > 0 && has_only_target && !is_filtered(request)
 }
@@ -99,7 +100,7 @@ fn count(request: &RangeRequest) -> Range<'_> {
     Range { at, part: Part::Count, ..Range::new(keys(&request.key, &request.range_end)) }
 }
 
-/// The operation for a range of which some keys are known already.
+/// The operation that reads a range, after `known` keys were already returned.
 fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<'_> {
     if request.count_only {
         return count(request);
@@ -110,11 +111,11 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<
         (Revision(first.max(0).cast_unsigned()), Revision(last))
     };
     let limit = strategy.limit(request);
-    let is_sorted_here = strategy.sorts_here(request);
-    let needs_values = is_sorted_here && request.sort_target() == SortTarget::Value;
+    let is_sorted_in_gateway = strategy.sorts_in_gateway(request);
+    let needs_values = is_sorted_in_gateway && request.sort_target() == SortTarget::Value;
     Range {
         limit: limit.and_then(|limit| u32::try_from(limit - known as u64).ok()).unwrap_or(u32::MAX),
-        order: if is_sorted_here { Order::default() } else { order(request) },
+        order: if is_sorted_in_gateway { Order::default() } else { order(request) },
         part: if request.keys_only && !needs_values { Part::Keys } else { Part::Entries },
         modified: within(request.min_mod_revision, request.max_mod_revision),
         created: within(request.min_create_revision, request.max_create_revision),
@@ -137,17 +138,17 @@ fn order(request: &RangeRequest) -> Order {
     Order { by, descending: request.sort_order() == SortOrder::Descend }
 }
 
-/// A response, and what is missing from it.
+/// A partial response, with the keys at which it continues.
 pub(super) struct PartialRange {
     pub response: RangeResponse,
     strategy: ReadStrategy,
-    /// The key from which to go on reading.
+    /// The key from which to continue reading.
     next: Option<Bytes>,
-    /// The key from which to go on counting.
+    /// The key from which to continue counting.
     next_counted: Option<Bytes>,
 }
 
-/// Takes the results of the operations that [`push`] has made of this request.
+/// Consumes the results of the operations that [`push`] has encoded for this request.
 pub(super) fn take<'a>(
     request: &RangeRequest,
     strategy: ReadStrategy,
@@ -169,7 +170,7 @@ fn found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
     }
 }
 
-/// Where the next piece begins, if the store has returned only a piece.
+/// The first key of the next page, if there is one.
 fn next(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
@@ -181,7 +182,7 @@ impl PartialRange {
         }
         self.response.kvs.extend(found.pairs.items().map(|pair| key_value(reply, pair)));
         let is_full = self.strategy.limit(request).is_some_and(|limit| self.response.kvs.len() as u64 >= limit);
-        self.next = next(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::AtOnce);
+        self.next = next(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
         self.response.more = found.more && self.next.is_none();
     }
 
@@ -194,8 +195,13 @@ impl PartialRange {
         self.next.is_none() && self.next_counted.is_none()
     }
 
-    /// Reads what is missing, at the revision of the first piece.
-    pub async fn read_rest(&mut self, call: &Call, request: &RangeRequest, revision: Revision) -> Result<(), Error> {
+    /// Reads the remaining pages, at the revision of the first.
+    pub async fn read_remaining(
+        &mut self,
+        call: &Call,
+        request: &RangeRequest,
+        revision: Revision,
+    ) -> Result<(), Error> {
         let at = if request.revision > 0 { request.revision } else { revision.0.cast_signed() };
         let read = async |operation: Range<'_>| {
             call.execute(mode(request.serializable), super::request(Operation::Range(operation))).await
@@ -219,10 +225,10 @@ impl PartialRange {
         if !request.count_only && !needs_count(request) {
             self.response.count = self.response.kvs.len() as i64;
         }
-        if is_cut_first(request) {
+        if truncates_before_sort(request) {
             self.response.kvs.truncate(request.limit as usize + 1);
         }
-        if self.strategy.sorts_here(request) {
+        if self.strategy.sorts_in_gateway(request) {
             sort(order(request), &mut self.response.kvs);
         }
         if request.limit > 0 && self.response.kvs.len() as u64 > request.limit.cast_unsigned() {

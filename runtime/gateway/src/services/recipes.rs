@@ -9,12 +9,12 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Span,
-    client::{Ask, OperationId, WatchId},
+    client::{ExecutionMode, OperationId, WatchId},
     message::Refusal,
 };
 use iosdb_store::recipes::{Recipe, RecipeInput, RecipeOutput};
 
-/// Bytes of events. A recipe opens another watch after the first event.
+/// The credit of a watch in bytes. It is small, because a recipe opens a new watch after the first event.
 const CREDIT: u32 = 1 << 10;
 /// How long to wait after a watch was refused.
 const RETRY_AFTER: Span = Span::millis(100);
@@ -28,7 +28,7 @@ pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,
     pub recipe: R,
     outputs: Vec<RecipeOutput>,
-    /// The open watch, as the recipe and the node know it.
+    /// The ids of the open watch, in the recipe and at the node.
     watch: Option<(WatchId, RequestId)>,
     releases_on_drop: bool,
 }
@@ -49,15 +49,19 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         self.recipe.step(self.call.now(), input, &mut self.outputs);
     }
 
-    /// Runs the recipe until it has processed the outcome of its next request. After the outer error it cannot go on.
+    /// Runs the recipe until it has processed the outcome of its next request. The outer error is fatal.
     pub async fn next_result(&mut self) -> Result<RequestResult, Error> {
         loop {
             while !self.outputs.is_empty() {
                 match self.outputs.remove(0) {
-                    RecipeOutput::Submit { request, ask, payload, .. } => {
+                    RecipeOutput::Submit { request, execution_mode, payload, .. } => {
                         // If the call ended before the outcome of a write, the key could appear after its deletion.
-                        let (call, execution) = (self.call, self.execute(request, ask, payload));
-                        return if ask == Ask::Write { call.shield(execution).await } else { execution.await };
+                        let (call, execution) = (self.call, self.execute(request, execution_mode, payload));
+                        return if execution_mode == ExecutionMode::Write {
+                            call.shield(execution).await
+                        } else {
+                            execution.await
+                        };
                     }
                     RecipeOutput::Watch { watch, payload, from } => {
                         self.watch = Some((watch, self.call.watch(payload, from, CREDIT)));
@@ -74,8 +78,13 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         }
     }
 
-    async fn execute(&mut self, request: OperationId, ask: Ask, payload: Bytes) -> Result<RequestResult, Error> {
-        let outcome = self.call.submit(ask, payload, false).await?;
+    async fn execute(
+        &mut self,
+        request: OperationId,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+    ) -> Result<RequestResult, Error> {
+        let outcome = self.call.submit(execution_mode, payload, false).await?;
         self.step(RecipeInput::Outcome { request, outcome: outcome.clone() });
         Ok(error::result_of(outcome)
             .and_then(|(revision, reply)| results(&reply).map(drop).map(|()| (revision, reply))))

@@ -1,4 +1,4 @@
-//! Transactions: their checks, which come before anything is evaluated, and their translation.
+//! Validates transactions before they are evaluated, and translates them for the store.
 
 use super::{
     OperationResult, keys, kv,
@@ -15,12 +15,12 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, client::Ask};
+use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store as store;
 use iosdb_store::{Codec as _, Keys, List, OPERATIONS_MAX, Operation, Range, Relation, Target};
 use std::collections::BTreeSet;
 
-/// Most compares, and most operations of each branch. This is etcd's default.
+/// Maximum number of compares, and of operations in each branch. This is etcd's default.
 const LIST_MAX: usize = 128;
 
 // ---- Checks.
@@ -36,12 +36,12 @@ pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     if count + usize::from(rewrites) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(rewrites) }
 }
 
-/// Checks the operations one by one. Those of a nested transaction count for the one around it too. Returns how many
-/// operations and compares the store gets.
-fn check_operations(transaction: &TxnRequest, most: usize) -> Result<usize, Error> {
+/// Checks the operations one by one. A nested transaction shares the limit of its parent. Returns how many operations
+/// and compares the store gets.
+fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Error> {
     let TxnRequest { compare, success, failure } = transaction;
     let longest = compare.len().max(success.len()).max(failure.len());
-    let left = most.checked_sub(longest).ok_or(error::TOO_MANY_OPERATIONS)?;
+    let left = limit.checked_sub(longest).ok_or(error::TOO_MANY_OPERATIONS)?;
     if compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(error::EMPTY_KEY);
     }
@@ -63,7 +63,7 @@ fn check_operations(transaction: &TxnRequest, most: usize) -> Result<usize, Erro
     Ok(count)
 }
 
-/// What a branch may write.
+/// The keys that a branch may put or delete.
 #[derive(Default)]
 struct Writes<'a> {
     put: BTreeSet<&'a [u8]>,
@@ -72,7 +72,7 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        // Etcd's check takes the end `\0` for a key, so a deletion without an end is in the way of no put.
+        // Etcd's check takes the end `\0` for a key, so a deletion without an end conflicts with no put.
         let is_deleted = self.deleted.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
         if self.put.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
     }
@@ -118,17 +118,22 @@ pub(super) fn writes(transaction: &TxnRequest) -> bool {
 }
 
 /// The request for the store, and how it is executed. `compacted` is the revision of the last compaction, or -1.
-pub(super) fn encode(transaction: &TxnRequest, rewrites: bool, strategy: ReadStrategy, compacted: i64) -> (Ask, Bytes) {
+pub(super) fn encode(
+    transaction: &TxnRequest,
+    rewrites: bool,
+    strategy: ReadStrategy,
+    compacted: i64,
+) -> (ExecutionMode, Bytes) {
     let mut request = Vec::new();
     if rewrites {
         Operation::AllowRewrites.encode(&mut request);
     }
     push(transaction, strategy, compacted, &mut request);
-    let mode = if writes(transaction) { Ask::Write } else { ranges::mode(is_serializable(transaction)) };
+    let mode = if writes(transaction) { ExecutionMode::Write } else { ranges::mode(is_serializable(transaction)) };
     (mode, request.into())
 }
 
-/// Whether any member may answer it: all its operations are serializable reads.
+/// Whether all operations are serializable reads, which any member may serve.
 fn is_serializable(transaction: &TxnRequest) -> bool {
     let mut operations = transaction.success.iter().chain(&transaction.failure).peekable();
     operations.peek().is_some()
@@ -195,7 +200,7 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
         (CompareTarget::Value, Some(TargetUnion::Value(value))) => Target::Value(value),
         (CompareTarget::Value, _) => Target::Value(b""),
     };
-    // The store has no negative versions and revisions. Those of a key are greater than each of them.
+    // The store has no negative versions and revisions. So every stored one is greater than a negative number.
     let is_below_all = number < 0 && compare.target() != CompareTarget::Lease;
     let relation = match compare.result() {
         CompareResult::Less if is_below_all => return fixed(false),
@@ -266,10 +271,10 @@ fn take_branch<'a>(
 }
 
 impl PartialTxn<'_> {
-    /// Reads what is missing of long ranges. Only transactions that do not write have any.
-    pub async fn read_rest(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
+    /// Reads the remaining pages of long ranges. Only read-only transactions have any.
+    pub async fn read_remaining(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
         for (path, request, mut partial) in std::mem::take(&mut self.ranges) {
-            partial.read_rest(call, request, revision).await?;
+            partial.read_remaining(call, request, revision).await?;
             let (last, nested) = path.split_last().expect("a range has a path");
             let mut transaction = &mut self.response;
             for position in nested {
@@ -283,8 +288,8 @@ impl PartialTxn<'_> {
     }
 }
 
-/// Gives each response inside a header with only a revision: that of the state after its operation. So a watch from
-/// the revision after that of a range sees the writes that follow the range. `revision` is the one after the whole
+/// Gives each inner response a header with only a revision: that of the state after its operation. So a watch from the
+/// revision after that of a range sees the writes that follow the range. `revision` is the one after the whole
 /// transaction.
 pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();

@@ -4,9 +4,9 @@
 //! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and
 //! none that ended before its request. A member without a leader serves watches from its own state, as in etcd.
 //!
-//! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions.
-//! A progress notification for a revision is sent only after every event up to it. If the member refuses a watch for
-//! the moment, it is opened again at the revision where it stopped.
+//! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions. A
+//! progress notification for a revision is sent only after every event up to it. If the member refuses a watch
+//! temporarily, it is opened again at the revision where it stopped.
 
 use super::{decode, key_value, keys};
 use crate::{
@@ -24,19 +24,19 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
-    client::Ask,
+    client::ExecutionMode,
     message::{ReadMode, Refusal},
 };
 use iosdb_store::{Event, Keys, List, Watch};
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number that stands for all watches of a stream, or for none.
+/// The watch id that stands for all watches of a stream, or for none.
 const NO_WATCH: i64 = -1;
 /// Bytes of events that the member may send before the client has read them.
 const CREDIT: u32 = 1 << 20;
-/// Events in one message if the client asks for fragments, in bytes. Exceeded by one event at most.
-const FRAGMENT: usize = 1 << 20;
+/// Bytes of events in one fragment, if the client asks for fragments. Exceeded by one event at most.
+const FRAGMENT_BYTES: usize = 1 << 20;
 /// How often a watch with `progress_notify` gets a notification while it has no events.
 const PROGRESS_INTERVAL: Span = Span::secs(5);
 /// How long to wait before a watch is opened again, or the current revision read again. The backoff of a watch doubles
@@ -48,7 +48,7 @@ const ENDED_MAX: usize = 1024;
 
 /// One watch of a stream.
 struct StreamWatch {
-    /// Its id at the node; `None` while it waits to be opened again.
+    /// The id of the watch at the node; `None` while it waits to be reopened.
     tag: Option<RequestId>,
     reopen_at: Time,
     backoff: Span,
@@ -56,16 +56,16 @@ struct StreamWatch {
     start: Revision,
     /// Every event before this revision was sent.
     next: Revision,
-    /// Bytes of events that the member does not know to be sent.
+    /// Bytes of events whose credit is not yet returned to the member.
     consumed: u32,
     /// The events of revision `next` so far, if it comes in parts. They wait even if the client takes fragments:
     /// clients expect no message of another watch between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
     fragments: bool,
-    /// The member was asked for its progress when this was the revision.
+    /// The member's revision at the time of the pending progress request.
     progress_requested_at: Option<Revision>,
-    /// The client gets a notification with the answer.
+    /// The answer to that request triggers a progress notification.
     is_notification_due: bool,
 }
 
@@ -76,11 +76,11 @@ struct WatchStream<'c> {
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended: BTreeSet<i64>,
     last: i64,
-    /// The current revision, as read after this many messages had arrived.
+    /// A count of received messages, and the current revision as read after their arrival.
     current: (u64, Revision),
     /// Number of messages handled.
     handled: u64,
-    /// The watches whose progress is not known yet, of those that a request for progress waits for.
+    /// The watches that the client's pending progress request still waits for.
     awaited: Option<BTreeSet<i64>>,
     /// When to send notifications and to open watches again.
     notify_at: Option<Time>,
@@ -104,7 +104,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         let deadline = [stream.retry_at, stream.notify_at].into_iter().flatten().min();
         match call.next_event(deadline).await {
             CallEvent::Message(message) => stream.handle(decode(message)?).await,
-            // Events go on. A client of the JSON gateway, for example, sends all its requests at once.
+            // Events continue. A client of the JSON gateway, for example, sends all its requests at once.
             CallEvent::EndOfMessages => {}
             CallEvent::WatchEvents { watch, next, payload } => stream.forward_events(watch, next, &payload).await,
             CallEvent::WatchRefused { watch, refusal } => stream.refused(watch, &refusal).await,
@@ -125,13 +125,13 @@ impl WatchStream<'_> {
     }
 
     async fn cancel(&mut self, id: i64) {
-        if self.forget(id) || self.ended.remove(&id) {
+        if self.remove_watch(id) || self.ended.remove(&id) {
             self.call.send(&WatchResponse { watch_id: id, canceled: true, ..self.response() }).await;
             self.report_progress().await;
         }
     }
 
-    fn is_taken(&self, id: i64) -> bool {
+    fn is_id_in_use(&self, id: i64) -> bool {
         self.watches.contains_key(&id) || self.ended.contains(&id)
     }
 
@@ -142,7 +142,7 @@ impl WatchStream<'_> {
 
     async fn create(&mut self, create: WatchCreateRequest) {
         let id = match create.watch_id {
-            0 => (self.last..).find(|id| !self.is_taken(*id)).expect("there are enough numbers"),
+            0 => (self.last..).find(|id| !self.is_id_in_use(*id)).expect("there are enough numbers"),
             id => id,
         };
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
@@ -152,7 +152,7 @@ impl WatchStream<'_> {
         } else if matches!(keys, Keys::Between(first, end) if first >= end) {
             Some("mvcc: watcher range is empty".into())
         } else {
-            self.is_taken(id).then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
+            self.is_id_in_use(id).then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
         };
         if let Some(why) = refusal {
             let (watch_id, cancel_reason) = (NO_WATCH, why.into_owned());
@@ -200,9 +200,9 @@ impl WatchStream<'_> {
     async fn current_revision(&mut self) -> Revision {
         if self.current.0 < self.handled {
             let received = self.call.received();
-            // An error would end all watches of the stream, so the read is repeated.
+            // An error would end all watches of the stream, so the read is retried.
             let revision = loop {
-                match self.call.latest_revision(Ask::Read(ReadMode::Leader)).await {
+                match self.call.latest_revision(ExecutionMode::Read(ReadMode::Leader)).await {
                     Ok(revision) => break revision,
                     Err(_) => self.call.sleep(RETRY_AFTER).await,
                 }
@@ -212,7 +212,7 @@ impl WatchStream<'_> {
         self.current.1
     }
 
-    /// Opens a watch at the member, from where it has got to.
+    /// Opens a watch at the member, from its next revision.
     fn open(&mut self, id: i64) {
         let watch = self.watches.get_mut(&id).expect("only a watch is opened");
         let tag = self.call.watch(watch.payload.clone(), watch.next, CREDIT);
@@ -220,7 +220,7 @@ impl WatchStream<'_> {
         self.tags.insert(tag, id);
     }
 
-    fn forget(&mut self, id: i64) -> bool {
+    fn remove_watch(&mut self, id: i64) -> bool {
         let Some(mut watch) = self.watches.remove(&id) else { return false };
         watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
@@ -245,9 +245,9 @@ impl WatchStream<'_> {
             watch.parts.push(payload.clone());
         }
         if watch.parts.iter().map(Bytes::len).sum::<usize>() > self.call.reply_max() {
-            let (revision, most) = (watch.next, self.call.reply_max() >> 20);
+            let (revision, limit) = (watch.next, self.call.reply_max() >> 20);
             let cancel_reason =
-                format!("the events of revision {revision} have more than {most} MiB; watch it without prev_kv");
+                format!("the events of revision {revision} have more than {limit} MiB; watch it without prev_kv");
             return self.end(WatchResponse { watch_id: id, cancel_reason, ..self.response() }).await;
         }
         if next > watch.next {
@@ -273,13 +273,14 @@ impl WatchStream<'_> {
         }
     }
 
-    /// A watch has ended at the member. It is opened again, unless its events are compacted or the member has no room.
+    /// Handles the end of a watch at the member. Reopens it with backoff, unless it is compacted or invalid, or the
+    /// member is overloaded.
     async fn refused(&mut self, tag: RequestId, refusal: &Refusal) {
         let Some(id) = self.tags.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         watch.tag = None;
         watch.take_parts(self.call);
-        let because = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
+        let with_reason = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
         let last = match refusal {
             // Etcd names neither a reason nor the current revision.
             Refusal::Compacted { oldest } => WatchResponse {
@@ -287,8 +288,8 @@ impl WatchStream<'_> {
                 compact_revision: oldest.0.cast_signed(),
                 ..Default::default()
             },
-            Refusal::Overloaded { .. } => because(error::TOO_MANY_REQUESTS.text.into_owned()),
-            Refusal::Invalid(_) | Refusal::TooLarge { .. } => because(refusal.to_string()),
+            Refusal::Overloaded { .. } => with_reason(error::TOO_MANY_REQUESTS.text.into_owned()),
+            Refusal::Invalid(_) | Refusal::TooLarge { .. } => with_reason(refusal.to_string()),
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;
                 watch.backoff = Span((2 * watch.backoff.0).min(RETRY_MAX.0));
@@ -301,7 +302,7 @@ impl WatchStream<'_> {
 
     /// Ends a watch that its client has not canceled.
     async fn end(&mut self, last: WatchResponse) {
-        self.forget(last.watch_id);
+        self.remove_watch(last.watch_id);
         if self.ended.len() == ENDED_MAX {
             self.ended.pop_first();
         }
@@ -333,7 +334,7 @@ impl WatchStream<'_> {
 
     // ---- Progress of the whole stream, on request.
 
-    /// The answer has the number -1, and comes when the progress of every watch is known. As in etcd, there is none
+    /// The answer has the watch id -1, and comes when the progress of every watch is known. As in etcd, there is none
     /// while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
         let revision = self.call.member(|member| member.status.revision);
@@ -345,7 +346,7 @@ impl WatchStream<'_> {
         self.report_progress().await;
     }
 
-    /// Lets a request for progress that is not answered yet wait for a new watch too.
+    /// Adds a new watch to the pending progress request, if there is one.
     fn join_progress(&mut self, id: i64) {
         let revision = self.call.member(|member| member.status.revision);
         let (Some(awaited), Some(watch)) = (&mut self.awaited, self.watches.get_mut(&id)) else { return };
@@ -380,7 +381,8 @@ impl StreamWatch {
         std::mem::take(&mut self.parts)
     }
 
-    /// Asks the member for the progress of this watch. If it is not open, the first response after that has it.
+    /// Asks the member for the progress of this watch. For a closed watch, the first response after reopening reports
+    /// it.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
         self.progress_requested_at = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
@@ -393,7 +395,7 @@ async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], frag
     for payload in payloads {
         for event in List::<Event<'_>>::new(payload).items() {
             let event = event_of(payload, &event);
-            if fragments && size >= FRAGMENT {
+            if fragments && size >= FRAGMENT_BYTES {
                 call.send(&WatchResponse { fragment: true, events: std::mem::take(&mut events), ..base.clone() }).await;
                 size = 0;
             }

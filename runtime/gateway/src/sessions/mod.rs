@@ -1,4 +1,4 @@
-//! The gateway's only way to the cluster: local connections to the node of its member.
+//! The gateway's only path to the cluster: local connections to the node of its member.
 //!
 //! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
 //! so the pool grows with the load. When it is exhausted, requests are refused. Urgent requests have a session of their
@@ -12,14 +12,14 @@ use crate::ids::RequestId;
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Input, Time,
-    client::{Ask, ClientInput, OperationId, Outcome, WhyNotDone},
+    client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
     message::{ClientRequest, ClientResponse},
 };
 use session::{Outbox, Session};
 
 /// The connection for requests without a session.
 pub(crate) const DIRECT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
-/// Connections that each session may use one after the other. So the number of a connection identifies its session.
+/// Number of connection ids reserved for each session, so that an id identifies its session.
 const CONNECTIONS_PER_SESSION: u64 = 1 << 40;
 const REQUESTS_PER_SESSION: usize = 64;
 /// Sessions besides the one for urgent requests.
@@ -29,12 +29,12 @@ const URGENT: usize = 0;
 
 /// A read or write of the store.
 pub(crate) struct StoreRequest {
-    pub ask: Ask,
+    pub execution_mode: ExecutionMode,
     pub caller: Caller,
     pub payload: Bytes,
     /// The outcome is known by this time, or reported as unknown.
     pub deadline: Time,
-    /// It keeps a lease alive or checks the health, and must not wait behind many other requests.
+    /// The request is a keep-alive or a health check, and must not queue behind other requests.
     pub is_urgent: bool,
 }
 
@@ -69,7 +69,7 @@ impl Sessions {
 
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
-        let StoreRequest { ask, caller, payload, deadline, is_urgent } = request;
+        let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         // The first session with room takes it, so that a low load needs few sessions.
         let has_room = |index: &usize| self.pool.get(*index).is_none_or(|it| it.outstanding() < REQUESTS_PER_SESSION);
         let Some(index) = (if is_urgent { Some(URGENT) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
@@ -81,7 +81,8 @@ impl Sessions {
             self.pool.push(Session::new(connection, self.seed.wrapping_add(new), now));
         }
         let is_urgent = iosdb_store::is_refresh(&payload);
-        let input = ClientInput::Submit { operation: OperationId(id.0), ask, caller, payload, deadline, is_urgent };
+        let input =
+            ClientInput::Submit { operation: OperationId(id.0), execution_mode, caller, payload, deadline, is_urgent };
         self.pool[index].step(now, input, &mut self.outbox);
     }
 
@@ -128,8 +129,14 @@ mod tests {
     };
 
     fn read(is_urgent: bool) -> StoreRequest {
-        let (ask, payload) = (Ask::Read(ReadMode::Leader), Bytes::from_static(b"r"));
-        StoreRequest { ask, caller: Caller::ANONYMOUS, payload, deadline: Time::ZERO + Span::secs(5), is_urgent }
+        let (execution_mode, payload) = (ExecutionMode::Read(ReadMode::Leader), Bytes::from_static(b"r"));
+        StoreRequest {
+            execution_mode,
+            caller: Caller::ANONYMOUS,
+            payload,
+            deadline: Time::ZERO + Span::secs(5),
+            is_urgent,
+        }
     }
 
     /// The connection and the tag of the read that was sent last.

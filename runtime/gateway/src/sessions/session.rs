@@ -15,10 +15,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The client's only endpoint.
 const NODE: EndpointId = EndpointId(0);
-/// The cluster that the client believes to use. It is never compared with a real one.
+/// A placeholder for the client's cluster. It is never compared with a real one.
 const CLUSTER: ClusterFacts = ClusterFacts { id: ClusterId(0), members: 1, quorum: 1 };
 
-/// What all sessions produce.
+/// The outputs of all sessions.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// In the order in which the node must get them.
@@ -32,13 +32,13 @@ pub(super) struct Session {
     /// The current or next connection. Each number is used once.
     connection: ConnectionId,
     is_connected: bool,
-    /// Both are empty between steps, and kept for their memory.
+    /// Both are empty between steps, and kept to reuse their allocations.
     inputs: VecDeque<ClientInput>,
     outputs: Vec<ClientOutput>,
 }
 
 impl Session {
-    /// It registers with the cluster at its first write.
+    /// The session registers with the cluster at its first write.
     pub fn new(connection: ConnectionId, seed: u64, now: Time) -> Self {
         let client = Client::new(vec!["this node".to_owned()], ClientOptions::default(), seed, now);
         Self { client, connection, is_connected: false, inputs: VecDeque::new(), outputs: Vec::new() }

@@ -1,4 +1,4 @@
-//! Requests over HTTP/2 that are no gRPC.
+//! Requests over HTTP/2 other than gRPC.
 
 use super::World;
 use crate::{HttpRequest, transport::Pipe};
@@ -39,7 +39,7 @@ impl Http2Client {
         client
     }
 
-    /// Lets both sides go on until nothing moves.
+    /// Runs both sides until neither makes progress.
     fn run(&mut self) {
         loop {
             assert!(Pin::new(&mut self.connection).poll(&mut context()).is_pending());
@@ -78,7 +78,7 @@ impl Http2Client {
         response.unwrap()
     }
 
-    /// As much of a body as comes.
+    /// Reads the available part of a body.
     fn read(&mut self, body: &mut RecvStream) -> String {
         let mut text = String::new();
         self.run();
@@ -124,7 +124,7 @@ fn json_is_served_with_its_statuses() {
 }
 
 #[test]
-fn the_driver_answers_everything_that_is_no_grpc() {
+fn driver_answers_plain_http_requests() {
     let mut client = Http2Client::new();
     let put = "POST /etcdserverpb.KV/Put";
     for (line, kind, body) in [
@@ -148,7 +148,7 @@ fn a_watch_in_json_follows_flow_control_and_ends_with_its_stream() {
     let response = client.send("POST /v3/watch", &[], r#"{"create_request": {"key": "YQ=="}}"#);
     let mut body = client.head(response).into_body();
     assert!(client.read(&mut body).ends_with("\"created\":true}}\n"));
-    // Together they are more than a call may leave unread.
+    // Together the events exceed the backpressure limit of a call.
     for _ in 0..5 {
         client.world.put("a", &"v".repeat(300_000));
     }
@@ -159,7 +159,7 @@ fn a_watch_in_json_follows_flow_control_and_ends_with_its_stream() {
 }
 
 #[test]
-fn a_request_that_is_cut_off_is_not_served() {
+fn truncated_request_is_not_served() {
     for reason in [Reason::CANCEL, Reason::NO_ERROR] {
         let mut client = Http2Client::new();
         let (_response, mut stream) = client.begin("PUT /keys/a", &[], "the first half");
@@ -171,7 +171,7 @@ fn a_request_that_is_cut_off_is_not_served() {
 }
 
 #[test]
-fn one_connection_has_few_requests_at_the_driver() {
+fn driver_requests_are_limited_per_connection() {
     let mut client = Http2Client::new();
     let _responses: Vec<_> = (0..70).map(|_| client.send("GET /metrics", &[], "")).collect();
     assert_eq!(client.ask("POST /v3/kv/put", &[], PUT).0, 200, "calls do not wait for them");

@@ -90,7 +90,7 @@ fn requests_may_have_numbers_names_in_camel_case_and_unknown_fields() {
             (&json!("Yg=="), &json!("2"), &json!(true))
         );
     }
-    // A zero counts where it is one of several possible fields.
+    // A zero counts as set in a `oneof` field.
     let compare = json!({"key": "Yw==", "target": "CREATE", "createRevision": 0});
     let put = json!({"requestPut": {"key": "Yw==", "value": "MQ=="}});
     let transaction = json!({"compare": [compare], "success": [put]});

@@ -114,7 +114,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
     };
     let response = world.range(&sorted(3)).unwrap();
     assert_eq!((keys(&response), response.count, response.more), (vec!["a", "c", "b"], 3, false));
-    // The first two do fit, but not the one that they are read with.
+    // The first two keys fit into a reply, but not the third one that is read with them.
     let operation = RequestOp { request: Some(Request::RequestRange(sorted(2))) };
     let transaction = TxnRequest { success: vec![operation.clone(), operation], ..Default::default() };
     let response: TxnResponse = world.call("/etcdserverpb.KV/Txn", &transaction).unwrap();
@@ -128,7 +128,7 @@ fn gateway_sorts_a_range_too_large_for_the_store() {
 fn more_is_true_only_if_a_key_follows_at_that_revision() {
     let mut world = World::new();
     ["a", "b", "c"].iter().for_each(|key| _ = world.put(key, "v"));
-    // The store gives up before it has seen that none of these existed.
+    // The store stops its scan before it has seen that none of these keys existed.
     (0..10_100).for_each(|number| _ = world.put(&format!("n{number:05}"), ""));
     let mut read = |limit| {
         let response = world.range(&RangeRequest { limit, revision: 4, ..all() }).unwrap();

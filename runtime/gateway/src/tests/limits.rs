@@ -1,4 +1,4 @@
-//! Bounds of what clients can make the gateway hold.
+//! Limits on the memory that clients can make the gateway hold.
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
@@ -21,7 +21,7 @@ fn put(world: &mut World, key: &str, length: usize) {
     world.run();
 }
 
-/// The bytes of the first connection, after a check that the shares of all connections make the sum.
+/// The memory of the first connection. Also checks that the shares of all connections add up to the total.
 fn memory(world: &World) -> usize {
     let shares = world.gateway.memory_by_connection();
     assert_eq!(shares.values().sum::<usize>(), world.gateway.memory());
@@ -78,7 +78,7 @@ fn replies_count_as_memory_until_the_socket_takes_them() {
         world.serve_requests();
     }
     assert!(memory(&world) > 8 * MIB);
-    // Dropped earlier, they would be cancelled.
+    // Dropping the calls earlier would cancel them.
     drop(calls);
 }
 

@@ -9,7 +9,7 @@ use crate::{
     },
 };
 use iosdb_core::{
-    Addresses, Change, ConfigurationDraft, Disk, DiskNonce, Epoch, Index, NodeId, Roster, message::InForce,
+    Addresses, Change, ConfigurationDraft, DiskNonce, Epoch, Index, NodeId, Roster, RosterDisk, message::InForce,
 };
 
 /// Three members, of which the last has no `etcd` address, and the learner n3.
@@ -17,7 +17,7 @@ pub(super) fn roster() -> Roster {
     let disk = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));
         let addresses = Addresses { peer: Some(format!("h{id}:1")), client: Some(format!("h{id}:2")), etcd };
-        (NodeId(id), Disk { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
+        (NodeId(id), RosterDisk { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
     };
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
     Roster {
@@ -36,7 +36,7 @@ pub(super) fn roster() -> Roster {
 /// Carries out a change of the members at once.
 pub(super) fn apply(roster: &mut Roster, change: Change) {
     let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
-    let disk = |nonce, addresses| Disk { nonce, addresses, silent: None, commit_index: None };
+    let disk = |nonce, addresses| RosterDisk { nonce, addresses, silent: None, commit_index: None };
     roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
     roster.in_force = InForce { epoch: change.epoch, first: roster.commit_index, draft: change.draft };
 }

@@ -1,4 +1,4 @@
-//! A client and a store around the gateway, all in memory: what clients of etcd rely on, rule by rule.
+//! Tests of the behavior that etcd clients rely on, with an in-memory client and store around the gateway.
 
 mod callers;
 mod http2;
@@ -60,7 +60,7 @@ struct World {
     /// All HTTP requests are readiness checks, and are answered.
     checks_readiness: bool,
     client: client::Client,
-    /// Most bytes that travel at once.
+    /// Maximum bytes delivered at once.
     pub piece: usize,
 }
 
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Lets everything go on until nothing moves.
+    /// Runs all parts until none makes progress.
     fn run(&mut self) {
         loop {
             let _ = self.client.advance();
@@ -220,7 +220,7 @@ impl World {
                 self.leader = to;
                 ClientResponse::Done { tag }
             }
-            // A member needs some time to take a snapshot. The content is not the gateway's business.
+            // A member needs some time to take a snapshot. The content is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
                 self.snapshots_asked += 1;
@@ -361,15 +361,15 @@ impl TestCall {
     fn next<R: Message + Default>(&mut self, world: &mut World) -> Option<R> {
         loop {
             world.run();
-            let before = self.arrived.len();
+            let before = self.buffer.len();
             match self.poll_next() {
                 Poll::Ready(Ok(Some(message))) => return Some(message),
                 Poll::Ready(end) => {
                     self.end = Some(end.map(drop));
                     return None;
                 }
-                Poll::Pending if self.arrived.len() == before => return None,
-                // The data that was taken lets the server go on.
+                Poll::Pending if self.buffer.len() == before => return None,
+                // Consuming data reopens the flow control window.
                 Poll::Pending => {}
             }
         }

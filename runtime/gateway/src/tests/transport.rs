@@ -190,7 +190,7 @@ fn idle_connection_times_out() {
     half.send_bytes(vec![0, 0, 0, 0, 9, 1]);
     world.run();
     assert_eq!(idle_until(&world), Some(world.now + Span::secs(300)), "a request is incomplete");
-    // The client is told before the connection is closed.
+    // The client gets `GOAWAY` before the connection is closed.
     world.wait(Span::secs(300));
     assert!(world.gateway.retire(world.now, CONNECTION));
     assert_eq!(idle_until(&world), Some(world.now + Span::secs(10)));

@@ -131,7 +131,7 @@ fn refused_watch_is_reopened_with_backoff() {
     world.wait(Span::secs(2));
     world.put("a", "1");
     assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 r2"]);
-    // Without room for it, the client has to know.
+    // Overload is reported to the client.
     refuse(&mut world, &Refusal::OVERLOADED);
     assert_eq!(responses(&mut stream, &mut world), ["0 canceled r2"]);
 }
@@ -192,7 +192,7 @@ fn future_watch_gets_no_older_events_and_no_progress() {
 fn progress_is_sent_on_request_and_with_progress_notify() {
     let mut world = World::new();
     let mut stream = open(&mut world);
-    // It comes even without watches, and if nothing was ever written.
+    // The response comes even without watches, and with an empty store.
     ask_for_progress(&mut stream);
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
     create(&mut stream, watch("a", 0));

@@ -68,7 +68,7 @@ fn elements(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     Some(all)
 }
 
-/// The values inside the one value that `bytes` are.
+/// The fields of the single constructed value in `bytes`.
 fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     elements(AnyRef::from_der(bytes).ok()?.value())
 }
@@ -84,7 +84,7 @@ fn seconds(time: Element<'_>) -> Option<u64> {
     Some(short.or_else(long).ok()?.as_secs())
 }
 
-/// A second since 1970 as a date and time in UTC.
+/// Formats a Unix time as a date and time in UTC.
 pub(super) fn date(seconds: u64) -> String {
     der::DateTime::from_unix_duration(Duration::from_secs(seconds)).map_or(seconds.to_string(), |date| date.to_string())
 }
@@ -164,7 +164,7 @@ impl Certificate {
         self.issuer == self.subject
     }
 
-    /// Why it is not valid at this second since 1970, if it is not.
+    /// Why the certificate is invalid at the Unix time `now`; `None` if it is valid.
     pub fn invalid_at(&self, now: u64) -> Option<String> {
         if now < self.not_before {
             return Some(format!("is not valid before {}", date(self.not_before)));
@@ -172,7 +172,7 @@ impl Certificate {
         (now > self.not_after).then(|| format!("has expired at {}", date(self.not_after)))
     }
 
-    /// Whether its key has made `signature` by one of the `algorithms`.
+    /// Whether `signature` verifies with the key of this certificate, by one of the `algorithms`.
     pub fn has_signed(
         &self,
         message: &[u8],

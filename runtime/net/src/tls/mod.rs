@@ -33,9 +33,9 @@ use std::{
 };
 use verify::Verifier;
 
-/// Largest file. The bundle of all public authorities has a twentieth of it.
+/// Maximum size of a file: twenty times the bundle of all public authorities.
 const FILE_MAX: u64 = 4 << 20;
-/// Advice for a key or certificate that cannot be used, and what a server's certificate needs besides.
+/// Advice for a key or certificate that cannot be used, and the extra option for a server certificate.
 const HOW_TO_ISSUE: &str = "This makes a good one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
     ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.crt -subj /CN=NAME -days 365 \
     -addext basicConstraints=CA:false";
@@ -55,12 +55,12 @@ pub struct TlsFiles {
 
 /// A file that cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BadFile {
+pub struct TlsFileError {
     pub path: PathBuf,
     pub why: String,
 }
 
-impl fmt::Display for BadFile {
+impl fmt::Display for TlsFileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.path.display(), self.why)
     }
@@ -74,8 +74,8 @@ struct Contents {
     client_ca: Option<Vec<u8>>,
 }
 
-/// Contents that can be used.
-struct Loaded {
+/// The parsed and validated contents of the files.
+struct LoadedFiles {
     config: Arc<ServerConfig>,
     /// The member's certificate comes first.
     chain: Vec<Certificate>,
@@ -83,12 +83,12 @@ struct Loaded {
 }
 
 impl TlsFiles {
-    fn read(&self) -> Result<Contents, BadFile> {
+    fn read(&self) -> Result<Contents, TlsFileError> {
         let client_ca = self.client_ca.as_deref().map(read).transpose()?;
         Ok(Contents { certificate: read(&self.certificate)?, key: read(&self.key)?, client_ca })
     }
 
-    fn load(&self, contents: &Contents) -> Result<Loaded, BadFile> {
+    fn load(&self, contents: &Contents) -> Result<LoadedFiles, TlsFileError> {
         let chain = certificates(&self.certificate, &contents.certificate)?;
         let identity = identity((&self.certificate, &chain), (&self.key, &contents.key))?;
         let config = ServerConfig::builder_with_provider(provider());
@@ -98,25 +98,25 @@ impl TlsFiles {
             Some((path, text)) => {
                 authorities = certificates(path, text)?;
                 let standard = WebPkiClientVerifier::builder_with_provider(roots(path, &authorities)?, provider());
-                let standard = standard.build().map_err(|error| bad(path, error.to_string()))?;
+                let standard = standard.build().map_err(|error| file_error(path, error.to_string()))?;
                 config.with_client_cert_verifier(Arc::new(Verifier { standard, trusted: authorities.clone() }))
             }
             None => config.with_no_client_auth(),
         };
         let mut config = config.with_cert_resolver(identity);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()];
-        Ok(Loaded { config: Arc::new(config), chain, authorities })
+        Ok(LoadedFiles { config: Arc::new(config), chain, authorities })
     }
 }
 
 /// The configuration of a client that speaks the protocol `alpn`. The files are those that `etcdctl` takes too: the
 /// certificate of the trusted authority, and the client's own certificate with its private key.
-pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>, alpn: &[u8]) -> Result<ClientConfig, BadFile> {
+pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>, alpn: &[u8]) -> Result<ClientConfig, TlsFileError> {
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
     let trusted = certificates(authority, &read(authority)?)?;
     let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
-    let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| bad(authority, error.to_string()))?;
+    let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| file_error(authority, error.to_string()))?;
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }));
     let mut config = match own {
         Some((certificate, key)) => {
@@ -129,16 +129,16 @@ pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>, alpn: &[u8])
     Ok(config)
 }
 
-fn bad(path: &Path, why: String) -> BadFile {
-    BadFile { path: path.to_owned(), why }
+fn file_error(path: &Path, why: String) -> TlsFileError {
+    TlsFileError { path: path.to_owned(), why }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, BadFile> {
+fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     let mut text = Vec::new();
     match File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut text)) {
-        Ok(length) if length as u64 > FILE_MAX => Err(bad(path, format!("has more than {FILE_MAX} bytes"))),
+        Ok(length) if length as u64 > FILE_MAX => Err(file_error(path, format!("has more than {FILE_MAX} bytes"))),
         Ok(_) => Ok(text),
-        Err(error) => Err(bad(path, format!("cannot be read: {error}"))),
+        Err(error) => Err(file_error(path, format!("cannot be read: {error}"))),
     }
 }
 
@@ -146,42 +146,45 @@ fn read(path: &Path) -> Result<Vec<u8>, BadFile> {
 fn identity(
     (certificate, chain): (&Path, &[Certificate]),
     (path, text): (&Path, &[u8]),
-) -> Result<Arc<SingleCertAndKey>, BadFile> {
+) -> Result<Arc<SingleCertAndKey>, TlsFileError> {
     if String::from_utf8_lossy(text).lines().any(|line| line.contains("BEGIN ENCRYPTED") || line.contains(",ENCRYPTED"))
     {
         let why = format!("is encrypted. This removes the password: openssl pkey -in {} -out new.key", path.display());
-        return Err(bad(path, why));
+        return Err(file_error(path, why));
     }
     let key = PrivateKeyDer::from_pem_slice(text)
-        .map_err(|error| bad(path, format!("has no private key in the format PEM: {error}")))?;
+        .map_err(|error| file_error(path, format!("has no private key in the format PEM: {error}")))?;
     let key = signing_key(key).ok_or_else(|| {
         let kinds = "RSA of 2048 to 4096 bits, P-256, P-384, P-521 and Ed25519";
-        bad(path, format!("is damaged, or none of the supported keys, which are {kinds}. {HOW_TO_ISSUE}{WITH_NAME}"))
+        file_error(
+            path,
+            format!("is damaged, or none of the supported keys, which are {kinds}. {HOW_TO_ISSUE}{WITH_NAME}"),
+        )
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
         let why =
             format!("does not fit the certificate {}: the first one there is for another key", certificate.display());
-        return Err(bad(path, why));
+        return Err(file_error(path, why));
     }
     let chain = chain.iter().map(|certificate| certificate.der.clone().into()).collect();
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))
 }
 
-fn roots(path: &Path, authorities: &[Certificate]) -> Result<Arc<RootCertStore>, BadFile> {
+fn roots(path: &Path, authorities: &[Certificate]) -> Result<Arc<RootCertStore>, TlsFileError> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
-        roots.add(authority.der[..].into()).map_err(|error| bad(path, error.to_string()))?;
+        roots.add(authority.der[..].into()).map_err(|error| file_error(path, error.to_string()))?;
     }
     Ok(Arc::new(roots))
 }
 
 /// The certificates in a file, at least one.
-fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, BadFile> {
-    let damaged = |why: String| bad(path, format!("has a damaged certificate: {why}"));
+fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, TlsFileError> {
+    let damaged = |why: String| file_error(path, format!("has a damaged certificate: {why}"));
     let mut all = Vec::new();
     for der in CertificateDer::pem_slice_iter(text) {
         let der = der.map_err(|error| damaged(error.to_string()))?;
         all.push(Certificate::parse(&der).ok_or_else(|| damaged(format!("number {} is no X.509", all.len() + 1)))?);
     }
-    if all.is_empty() { Err(bad(path, "has no certificate in the format PEM".to_owned())) } else { Ok(all) }
+    if all.is_empty() { Err(file_error(path, "has no certificate in the format PEM".to_owned())) } else { Ok(all) }
 }

@@ -1,12 +1,13 @@
-//! Renews the certificates without a restart. A thread reads the files again and again, because a slow disk must not
-//! stop the event loop. A new session uses the new files, and running sessions go on.
+//! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
+//! the event loop. New sessions use the new files, and existing sessions continue.
 //!
-//! New files are used only if they have no [defect](Defect) that the files in use do not have too. At the start there
-//! is nothing better, so a defect is only a warning: the member is still needed for the quorum.
+//! New files are used only if they add no [defect](Defect) to those of the files in use. At startup there is no
+//! fallback, so a defect is only a warning: the member is still needed for the quorum.
 
 use super::{
-    BadFile, Contents, Loaded, Session, TlsFiles, bad,
+    Contents, LoadedFiles, Session, TlsFileError, TlsFiles,
     certificate::{Certificate, SERVER_AUTH, date},
+    file_error,
 };
 use crate::{
     clock::{Clock, unix_ns},
@@ -30,19 +31,19 @@ use std::{
     time::Duration,
 };
 
-/// How often the files are read. A change counts when two reads agree, so that files which are being written do not.
-const READ_EVERY: Duration = Duration::from_secs(1);
+/// Poll interval of the files. A change counts only when two reads agree, so that half-written files are ignored.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a member's certificates.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TlsStatus {
-    /// When the certificate in use expires, or an intermediate one before it, in seconds since 1970.
+    /// The earliest expiry in the certificate chain in use, as a Unix time.
     pub expires: u64,
     /// When that certificate became valid.
     pub valid_from: u64,
-    /// Why the files on the disk are not in use, while they are not.
+    /// Why the files on disk are rejected, if they are.
     pub reload_error: Option<String>,
-    /// Reads that have found such files. It grows with every read until they are corrected.
+    /// Number of reads that found rejected files. It grows until they are corrected.
     pub reload_failures: u64,
     /// The extended key usage of the certificate in use allows servers.
     pub is_for_servers: bool,
@@ -50,7 +51,7 @@ pub struct TlsStatus {
     pub defect: Option<String>,
 }
 
-/// What the thread shares with the event loop.
+/// State shared by the reload thread and the event loop.
 #[derive(Debug)]
 struct Shared {
     config: Arc<ServerConfig>,
@@ -67,25 +68,25 @@ pub struct Certificates {
     needs_client_certificates: bool,
     shared: Arc<Mutex<Shared>>,
     /// Dropping the last clone ends the thread.
-    _watched: Sender<()>,
+    _stop: Sender<()>,
 }
 
 impl Certificates {
     /// Reads the files, and starts the thread that reads them again. Clients know this member by `address`.
-    pub fn watch(files: TlsFiles, address: Option<&str>) -> Result<Self, BadFile> {
+    pub fn watch(files: TlsFiles, address: Option<&str>) -> Result<Self, TlsFileError> {
         let unix = || unix_ns() / 1_000_000_000;
         let (needs_client_certificates, certificate) = (files.client_ca.is_some(), files.certificate.clone());
         let mut reloader = Reloader::new(files, address, unix())?;
-        let (shared, (_watched, ended)) = (reloader.shared.clone(), channel());
+        let (shared, (_stop, ended)) = (reloader.shared.clone(), channel());
         let watch = move || {
             let mut clock = Clock::default();
-            while ended.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
+            while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 reloader.refresh(clock.now(), unix());
             }
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
-        started.map_err(|error| bad(&certificate, format!("no thread can watch it: {error}")))?;
-        Ok(Self { needs_client_certificates, shared, _watched })
+        started.map_err(|error| file_error(&certificate, format!("no thread can watch it: {error}")))?;
+        Ok(Self { needs_client_certificates, shared, _stop })
     }
 
     /// The risk of a port with these certificates, if there is any.
@@ -120,15 +121,15 @@ pub(super) struct Reloader {
     /// The host by which clients know this member.
     host: Option<ServerName<'static>>,
     in_use: Contents,
-    loaded: Loaded,
-    last_read: Option<Result<Contents, BadFile>>,
+    loaded: LoadedFiles,
+    last_read: Option<Result<Contents, TlsFileError>>,
     shared: Arc<Mutex<Shared>>,
     failure_log: LogLimiter,
 }
 
 impl Reloader {
     /// `unix` is the time of day in seconds since 1970, here and below.
-    pub fn new(files: TlsFiles, address: Option<&str>, unix: u64) -> Result<Self, BadFile> {
+    pub fn new(files: TlsFiles, address: Option<&str>, unix: u64) -> Result<Self, TlsFileError> {
         let in_use = files.read()?;
         let loaded = files.load(&in_use)?;
         let host = address.and_then(|address| address.rsplit_once(':')).map(|(host, _)| host.trim_matches(['[', ']']));
@@ -141,7 +142,7 @@ impl Reloader {
         Ok(reloader)
     }
 
-    /// Reads the files, and uses them if they have changed and are good. Refused ones are judged again each time,
+    /// Reads the files, and uses them if they have changed and are valid. Rejected files are checked again each time,
     /// because a certificate may have become valid.
     pub fn refresh(&mut self, now: Time, unix: u64) {
         // An authority may have expired meanwhile.
@@ -150,7 +151,8 @@ impl Reloader {
         if self.last_read.replace(read.clone()).as_ref() != Some(&read) {
             return;
         }
-        let error = read.and_then(|contents| self.take(contents, unix)).err().map(|bad| bad.to_string());
+        let error =
+            read.and_then(|contents| self.reload(contents, unix)).err().map(|file_error| file_error.to_string());
         let mut shared = lock(&self.shared);
         shared.status.reload_failures += u64::from(error.is_some());
         let previous = std::mem::replace(&mut shared.status.reload_error, error.clone());
@@ -165,15 +167,15 @@ impl Reloader {
         }
     }
 
-    fn take(&mut self, contents: Contents, unix: u64) -> Result<(), BadFile> {
+    fn reload(&mut self, contents: Contents, unix: u64) -> Result<(), TlsFileError> {
         if contents == self.in_use {
             return Ok(());
         }
         let new = self.files.load(&contents)?;
-        self.compare(&new, unix)?;
+        self.check_renewal(&new, unix)?;
         let (certificate, expires) = (self.files.certificate.display(), new.first_to_expire().not_after);
         tracing::info!(%certificate, expires = %date(expires), "new connections use the renewed certificates");
-        // These may be meant, so they are no reason to refuse.
+        // These changes may be intended, so they only cause a warning.
         if self.loaded.chain[0].names.iter().any(|name| !new.chain[0].names.contains(name)) {
             tracing::warn!(%certificate, "the renewed certificate has lost a name; clients that use it fail");
         }
@@ -198,16 +200,18 @@ impl Reloader {
         *config = self.loaded.config.clone();
         (status.valid_from, status.expires) = (first.not_before, first.not_after);
         status.is_for_servers = !defects.contains_key(&Defect::Usage);
-        status.defect = defect.map(BadFile::to_string);
+        status.defect = defect.map(TlsFileError::to_string);
     }
 
     /// Refuses new files that are worse than those in use.
-    fn compare(&self, new: &Loaded, unix: u64) -> Result<(), BadFile> {
+    fn check_renewal(&self, new: &LoadedFiles, unix: u64) -> Result<(), TlsFileError> {
         let known = self.defects(&self.loaded, unix);
-        if let Some((_, bad)) = self.defects(new, unix).into_iter().find(|(defect, _)| !known.contains_key(defect)) {
-            return Err(bad);
+        if let Some((_, file_error)) =
+            self.defects(new, unix).into_iter().find(|(defect, _)| !known.contains_key(defect))
+        {
+            return Err(file_error);
         }
-        let refuse = |why: &str| Err(bad(&self.files.certificate, why.to_owned()));
+        let refuse = |why: &str| Err(file_error(&self.files.certificate, why.to_owned()));
         let (old_names, new_names) = (&self.loaded.chain[0].names, &new.chain[0].names);
         if !self.names_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
         {
@@ -226,7 +230,7 @@ impl Reloader {
         both.is_some_and(|(parsed, host)| verify_server_name(&parsed, host).is_ok())
     }
 
-    fn defects(&self, loaded: &Loaded, unix: u64) -> BTreeMap<Defect, BadFile> {
+    fn defects(&self, loaded: &LoadedFiles, unix: u64) -> BTreeMap<Defect, TlsFileError> {
         let (own, path) = (&loaded.chain[0], loaded.path());
         let intermediate = path[1..].iter().find_map(|intermediate| intermediate.invalid_at(unix));
         let host = self.host.as_ref().filter(|_| !self.names_host(own));
@@ -236,13 +240,14 @@ impl Reloader {
             (Defect::Usage, (!own.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
             (Defect::Name, host.map(|host| format!("does not name {}, this member's address", host.to_str()))),
         ];
-        let found =
-            of_certificate.into_iter().filter_map(|(defect, why)| Some((defect, bad(&self.files.certificate, why?))));
+        let found = of_certificate
+            .into_iter()
+            .filter_map(|(defect, why)| Some((defect, file_error(&self.files.certificate, why?))));
         let mut defects: BTreeMap<_, _> = found.collect();
         let is_usable = |one: &Certificate| (one.is_ca || one.is_self_issued()) && one.invalid_at(unix).is_none();
         if let Some(path) = self.files.client_ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
             let why = "has no certificate of an authority that is valid now".to_owned();
-            defects.insert(Defect::NoAuthority, bad(path, why));
+            defects.insert(Defect::NoAuthority, file_error(path, why));
         }
         defects
     }
@@ -259,7 +264,7 @@ impl Reloader {
     }
 }
 
-impl Loaded {
+impl LoadedFiles {
     /// The member's certificate and the intermediate ones above it. Clients ignore a root that is sent to them.
     fn path(&self) -> Vec<&Certificate> {
         let issuer = |below: &&Certificate| {

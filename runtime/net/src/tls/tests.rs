@@ -11,7 +11,7 @@ use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use std::{fs, io::Write, time::Duration};
 
 /// An authority, and files with a certificate by it that serves for both sides.
-struct Bench {
+struct Fixture {
     authority: CertifiedIssuer<'static, KeyPair>,
     _root: tempfile::TempDir,
     files: TlsFiles,
@@ -24,16 +24,16 @@ fn of_authority(name: &str) -> CertificateParams {
     params
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let authority = CertifiedIssuer::self_signed(of_authority("authority"), KeyPair::generate().unwrap()).unwrap();
         let root = tempfile::tempdir().unwrap();
         let path = |name| root.path().join(name);
         let files = TlsFiles { certificate: path("cert"), key: path("key"), client_ca: Some(path("ca")) };
         fs::write(path("ca"), authority.pem()).unwrap();
-        let bench = Self { authority, _root: root, files };
-        bench.renew(|_| ());
-        bench
+        let fixture = Self { authority, _root: root, files };
+        fixture.renew(|_| ());
+        fixture
     }
 
     fn renew(&self, change: impl FnOnce(&mut CertificateParams)) {
@@ -60,7 +60,7 @@ impl Bench {
     }
 
     /// Connects to a member with these certificates. Returns the client and the bytes that arrive.
-    fn talk(&self, to: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
+    fn handshake(&self, to: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
         let (mut client, mut session) = (self.client(has_certificate), to.session().unwrap());
         client.writer().write_all(b"hello").unwrap();
         let mut arrived = Vec::new();
@@ -81,11 +81,11 @@ impl Bench {
 
 #[test]
 fn pipes_speak_tls_as_client_and_as_server() {
-    let bench = Bench::new();
-    bench.renew(|params| params.distinguished_name.push(DnType::CommonName, "billing"));
+    let fixture = Fixture::new();
+    fixture.renew(|params| params.distinguished_name.push(DnType::CommonName, "billing"));
     let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
-    let mut listener = listener.with_tls(Some(Certificates::watch(bench.files.clone(), None).unwrap()));
-    let TlsFiles { certificate, key, client_ca } = &bench.files;
+    let mut listener = listener.with_tls(Some(Certificates::watch(fixture.files.clone(), None).unwrap()));
+    let TlsFiles { certificate, key, client_ca } = &fixture.files;
     let config = client_config(client_ca.as_ref().unwrap(), Some((certificate, key)), NATIVE_ALPN).unwrap();
     let socket = std::net::TcpStream::connect(listener.address().unwrap()).unwrap();
     socket.set_nonblocking(true).unwrap();
@@ -115,14 +115,14 @@ fn pipes_speak_tls_as_client_and_as_server() {
 
 #[test]
 fn clients_need_a_certificate_of_the_authority() {
-    let bench = Bench::new();
-    let certificates = Certificates::watch(bench.files.clone(), None).unwrap();
-    let (client, arrived) = bench.talk(&certificates, true).unwrap();
+    let fixture = Fixture::new();
+    let certificates = Certificates::watch(fixture.files.clone(), None).unwrap();
+    let (client, arrived) = fixture.handshake(&certificates, true).unwrap();
     assert_eq!((client.alpn_protocol(), &arrived[..]), (Some(&b"h2"[..]), &b"hello"[..]));
-    let error = bench.talk(&certificates, false).unwrap_err();
+    let error = fixture.handshake(&certificates, false).unwrap_err();
     assert!(error.contains("certificate"), "{error}");
-    let files = TlsFiles { client_ca: None, ..bench.files.clone() };
-    let (_, arrived) = bench.talk(&Certificates::watch(files, None).unwrap(), false).unwrap();
+    let files = TlsFiles { client_ca: None, ..fixture.files.clone() };
+    let (_, arrived) = fixture.handshake(&Certificates::watch(files, None).unwrap(), false).unwrap();
     assert_eq!(arrived, b"hello");
 }
 
@@ -130,8 +130,8 @@ fn clients_need_a_certificate_of_the_authority() {
 const NOW: u64 = 1_893_456_000;
 const LATER: u64 = 2_208_988_800;
 
-fn reloader(bench: &Bench) -> Reloader {
-    Reloader::new(bench.files.clone(), Some("localhost:2379"), NOW).unwrap()
+fn reloader(fixture: &Fixture) -> Reloader {
+    Reloader::new(fixture.files.clone(), Some("localhost:2379"), NOW).unwrap()
 }
 
 /// Reads the files twice, which a change needs to count.
@@ -142,12 +142,12 @@ fn settle(reloader: &mut Reloader, unix: u64) -> TlsStatus {
 
 #[test]
 fn renewed_files_are_used_when_they_have_stopped_changing() {
-    let bench = Bench::new();
-    let mut reloader = reloader(&bench);
+    let fixture = Fixture::new();
+    let mut reloader = reloader(&fixture);
     let before = reloader.status();
-    fs::write(&bench.files.key, "").unwrap();
+    fs::write(&fixture.files.key, "").unwrap();
     reloader.refresh(Time::ZERO, NOW);
-    bench.renew(|params| params.not_after = date_time_ymd(2040, 1, 1));
+    fixture.renew(|params| params.not_after = date_time_ymd(2040, 1, 1));
     reloader.refresh(Time::ZERO, NOW);
     assert_eq!(reloader.status(), before);
     reloader.refresh(Time::ZERO, NOW);
@@ -157,15 +157,15 @@ fn renewed_files_are_used_when_they_have_stopped_changing() {
 
 #[test]
 fn bad_files_do_not_replace_good_ones() {
-    fn authorities(bench: &Bench, text: impl AsRef<[u8]>) {
-        fs::write(bench.files.client_ca.as_ref().unwrap(), text).unwrap();
+    fn authorities(fixture: &Fixture, text: impl AsRef<[u8]>) {
+        fs::write(fixture.files.client_ca.as_ref().unwrap(), text).unwrap();
     }
-    fn expired_authority(bench: &Bench) {
+    fn expired_authority(fixture: &Fixture) {
         let mut params = of_authority("old");
         params.not_after = date_time_ymd(2020, 1, 1);
-        authorities(bench, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
+        authorities(fixture, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
     }
-    type Change = fn(&Bench);
+    type Change = fn(&Fixture);
     let cases: [(Change, &str); 11] = [
         (
             |b| b.renew(|params| params.not_after = date_time_ymd(2020, 1, 1)),
@@ -183,60 +183,60 @@ fn bad_files_do_not_replace_good_ones() {
         (expired_authority, "ca: has no certificate of an authority"),
     ];
     for (change, words) in cases {
-        let bench = Bench::new();
-        let mut reloader = reloader(&bench);
+        let fixture = Fixture::new();
+        let mut reloader = reloader(&fixture);
         let expires = reloader.status().expires;
-        change(&bench);
+        change(&fixture);
         let status = settle(&mut reloader, NOW);
         assert!(status.reload_error.as_ref().is_some_and(|error| error.contains(words)), "{words}: {status:?}");
         assert_eq!((status.expires, status.reload_failures), (expires, 1));
-        bench.renew(|_| ());
-        authorities(&bench, bench.authority.pem());
+        fixture.renew(|_| ());
+        authorities(&fixture, fixture.authority.pem());
         assert_eq!(settle(&mut reloader, NOW).reload_error, None, "{words}");
     }
 }
 
 #[test]
 fn a_certificate_is_used_as_soon_as_it_is_valid() {
-    let bench = Bench::new();
-    let mut reloader = reloader(&bench);
-    bench
+    let fixture = Fixture::new();
+    let mut reloader = reloader(&fixture);
+    fixture
         .renew(|params| (params.not_before, params.not_after) = (date_time_ymd(2039, 1, 1), date_time_ymd(2040, 1, 1)));
     assert_ne!(settle(&mut reloader, NOW).expires, LATER);
     assert_eq!(settle(&mut reloader, LATER - 1).expires, LATER);
 }
 
 #[test]
-fn a_member_that_clients_know_by_another_name_keeps_one_of_its_names() {
-    let bench = Bench::new();
-    let mut reloader = Reloader::new(bench.files.clone(), Some("10.0.0.1:2379"), NOW).unwrap();
-    bench.renew(|params| *params = CertificateParams::new(["elsewhere".to_owned()]).unwrap());
+fn renewed_certificate_must_keep_one_of_its_names() {
+    let fixture = Fixture::new();
+    let mut reloader = Reloader::new(fixture.files.clone(), Some("10.0.0.1:2379"), NOW).unwrap();
+    fixture.renew(|params| *params = CertificateParams::new(["elsewhere".to_owned()]).unwrap());
     assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("has none of the names"));
-    bench.renew(|_| ());
+    fixture.renew(|_| ());
     assert_eq!(settle(&mut reloader, NOW).reload_error, None);
 }
 
 #[test]
 fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
-    let (bench, mut params) = (Bench::new(), of_authority("intermediate"));
+    let (fixture, mut params) = (Fixture::new(), of_authority("intermediate"));
     params.not_after = date_time_ymd(2040, 1, 1);
-    let intermediate = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &bench.authority).unwrap();
+    let intermediate = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &fixture.authority).unwrap();
     let key = KeyPair::generate().unwrap();
     let own = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
-    let mut reloader = reloader(&bench);
-    fs::write(&bench.files.key, key.serialize_pem()).unwrap();
-    fs::write(&bench.files.certificate, own.pem() + &intermediate.pem()).unwrap();
+    let mut reloader = reloader(&fixture);
+    fs::write(&fixture.files.key, key.serialize_pem()).unwrap();
+    fs::write(&fixture.files.certificate, own.pem() + &intermediate.pem()).unwrap();
     assert!(
         settle(&mut reloader, LATER + 1).reload_error.unwrap().contains("intermediate certificate that has expired")
     );
     assert_eq!(settle(&mut reloader, NOW).expires, LATER);
-    fs::write(&bench.files.certificate, own.pem()).unwrap();
+    fs::write(&fixture.files.certificate, own.pem()).unwrap();
     assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("lacks an intermediate certificate"));
 }
 
 #[test]
 fn no_damage_to_a_certificate_makes_its_parser_panic() {
-    let der = Bench::new().authority.der().to_vec();
+    let der = Fixture::new().authority.der().to_vec();
     for at in 0..der.len() {
         assert!(Certificate::parse(&der[..at].into()).is_none());
         for byte in [0, 1, 0x30, 0x7f, 0x80, 0xa0, 0xff] {
@@ -247,15 +247,15 @@ fn no_damage_to_a_certificate_makes_its_parser_panic() {
 
 #[test]
 fn errors_name_the_bad_file() {
-    let (bench, other) = (Bench::new(), Bench::new());
+    let (fixture, other) = (Fixture::new(), Fixture::new());
     let error = |files: TlsFiles| Certificates::watch(files, None).err().unwrap().to_string();
     let missing = PathBuf::from("/nowhere/key");
-    let files = TlsFiles { key: missing, ..bench.files.clone() };
+    let files = TlsFiles { key: missing, ..fixture.files.clone() };
     assert!(error(files).starts_with("/nowhere/key: cannot be read: "));
-    let files = TlsFiles { certificate: bench.files.key.clone(), ..bench.files.clone() };
+    let files = TlsFiles { certificate: fixture.files.key.clone(), ..fixture.files.clone() };
     assert!(error(files).ends_with("key: has no certificate in the format PEM"));
-    let files = TlsFiles { key: other.files.key.clone(), ..bench.files.clone() };
+    let files = TlsFiles { key: other.files.key.clone(), ..fixture.files.clone() };
     assert!(error(files).contains("key: does not fit the certificate "));
-    let files = TlsFiles { key: bench.files.certificate.clone(), ..bench.files.clone() };
+    let files = TlsFiles { key: fixture.files.certificate.clone(), ..fixture.files.clone() };
     assert!(error(files).contains("cert: has no private key in the format PEM"));
 }

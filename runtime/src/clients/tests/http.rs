@@ -1,4 +1,4 @@
-//! HTTP clients: timeouts, crowds, and the pages of unhealthy members.
+//! HTTP clients: timeouts, connection floods, and the pages of unhealthy members.
 
 use super::*;
 use crate::{VERSION, notes::NoteLog};
@@ -9,69 +9,69 @@ const CONNECTIONS: usize = 96;
 
 #[test]
 fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
-    let mut side = Side::new(CONNECTIONS);
-    let (mut silent, mut slow) = (side.connect(), side.connect());
-    let mut idle = side.connect();
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let (mut silent, mut slow) = (fixture.connect(), fixture.connect());
+    let mut idle = fixture.connect();
     idle.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     for byte in b"GET /livez HTTP/1.1" {
         slow.write_all(&[*byte]).unwrap();
-        side.turn();
+        fixture.turn();
     }
-    side.now = side.now + Span::secs(10);
-    assert_eq!((side.read_to_end(&mut slow), side.read_to_end(&mut silent)), (String::new(), String::new()));
-    assert_eq!(side.count(), 1, "one rests after an answer");
-    side.now = side.now + Span::secs(60);
-    assert!(side.read_to_end(&mut idle).ends_with("\r\n\r\nok\n"));
-    assert!(side.count() == 0 && side.clients.deadline().is_none());
+    fixture.now = fixture.now + Span::secs(10);
+    assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
+    assert_eq!(fixture.count(), 1, "one rests after an answer");
+    fixture.now = fixture.now + Span::secs(60);
+    assert!(fixture.read_to_end(&mut idle).ends_with("\r\n\r\nok\n"));
+    assert!(fixture.count() == 0 && fixture.clients.deadline().is_none());
 }
 
 #[test]
 fn a_refused_client_that_stays_connected_causes_no_work() {
-    let mut side = Side::new(CONNECTIONS);
-    let mut socket = side.connect();
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(&[0xff; 100]).unwrap();
-    side.read_to_end(&mut socket);
-    (0..3).for_each(|_| side.turn());
-    assert_eq!(side.count(), 1, "the client has time to close it");
-    assert!(side.clients.deadline().is_some_and(|at| at > side.now));
+    fixture.read_to_end(&mut socket);
+    (0..3).for_each(|_| fixture.turn());
+    assert_eq!(fixture.count(), 1, "the client has time to close it");
+    assert!(fixture.clients.deadline().is_some_and(|at| at > fixture.now));
     let mut events = Events::with_capacity(16);
-    side.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
+    fixture.poll.poll(&mut events, Some(Duration::ZERO)).unwrap();
     assert!(events.is_empty(), "{events:?}");
     drop(socket);
-    (0..3).for_each(|_| side.turn());
-    assert!(side.count() == 0, "its end is noticed");
+    (0..3).for_each(|_| fixture.turn());
+    assert!(fixture.count() == 0, "its end is noticed");
 }
 
 /// Opens connections up to the limit, and sends `first` on each.
-fn crowd(side: &mut Side, first: &[u8]) -> Vec<TcpStream> {
+fn fill_connections(fixture: &mut Fixture, first: &[u8]) -> Vec<TcpStream> {
     let mut sockets = Vec::new();
-    for count in side.count() + 1..=CONNECTIONS {
-        let mut socket = side.connect();
+    for count in fixture.count() + 1..=CONNECTIONS {
+        let mut socket = fixture.connect();
         socket.set_nonblocking(true).unwrap();
         socket.write_all(first).unwrap();
         sockets.push(socket);
         for _ in 0..POLLS_MAX {
-            if side.count() == count {
+            if fixture.count() == count {
                 break;
             }
-            side.turn();
+            fixture.turn();
         }
     }
-    side.turn();
+    fixture.turn();
     sockets
 }
 
 #[test]
 fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
     for first in [&b""[..], b"GET /livez HTT", b"PUT /keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nx"] {
-        let mut side = Side::new(CONNECTIONS);
-        let mut sockets = crowd(&mut side, first);
-        assert_eq!(side.get("/livez"), (200, "ok\n".to_owned()));
-        assert_eq!(side.get("/metrics").0, 200);
-        side.now = side.now + Span::secs(2);
-        assert_eq!(side.get("/keys/").0, 400, "an idle connection makes room for a request");
-        assert!(!side.get("/metrics").1.contains("ios_client_connections_evicted_total 0"));
+        let mut fixture = Fixture::new(CONNECTIONS);
+        let mut sockets = fill_connections(&mut fixture, first);
+        assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
+        assert_eq!(fixture.get("/metrics").0, 200);
+        fixture.now = fixture.now + Span::secs(2);
+        assert_eq!(fixture.get("/keys/").0, 400, "an idle connection makes room for a request");
+        assert!(!fixture.get("/metrics").1.contains("ios_client_connections_evicted_total 0"));
         let last = sockets.last_mut().unwrap();
         assert_eq!(last.read(&mut [0; 9]).unwrap_err().kind(), io::ErrorKind::WouldBlock, "the newest ones stay");
     }
@@ -79,26 +79,26 @@ fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
 
 #[test]
 fn health_and_metrics_are_served_while_many_requests_wait_for_the_cluster() {
-    let mut side = Side::new(CONNECTIONS);
-    let sockets = crowd(&mut side, b"GET /request/get/A HTTP/1.1\r\nHost: h\r\n\r\n");
-    side.now = side.now + Span::secs(2);
-    assert_eq!(side.get("/keys/a").0, 503, "a connection that waits for the cluster is not evicted");
-    assert_eq!(side.get("/livez"), (200, "ok\n".to_owned()));
-    assert_eq!(side.get("/metrics").0, 200);
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let sockets = fill_connections(&mut fixture, b"GET /request/get/A HTTP/1.1\r\nHost: h\r\n\r\n");
+    fixture.now = fixture.now + Span::secs(2);
+    assert_eq!(fixture.get("/keys/a").0, 503, "a connection that waits for the cluster is not evicted");
+    assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
+    assert_eq!(fixture.get("/metrics").0, 200);
     drop(sockets);
 }
 
 #[test]
 fn clients_that_expect_100_continue_get_it_at_once() {
-    let mut side = Side::new(CONNECTIONS);
-    let mut socket = side.connect();
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     let head = "POST /request HTTP/1.1\r\nHost: h\r\nExpect: 100-continue\r\nContent-Length: 7\r\n\r\n";
     socket.write_all(head.as_bytes()).unwrap();
     let mut response = [0; 25];
     for _ in 0..POLLS_MAX {
         match socket.read(&mut response) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => side.turn(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => fixture.turn(),
             read => {
                 assert_eq!(read.unwrap(), response.len());
                 break;
@@ -106,106 +106,109 @@ fn clients_that_expect_100_continue_get_it_at_once() {
         }
     }
     assert_eq!(&response, b"HTTP/1.1 100 Continue\r\n\r\n");
-    // `100 Continue` does not extend the time limit of the request.
-    side.now = side.now + Span::secs(10);
-    assert_eq!(side.read_to_end(&mut socket), "");
+    // `100 Continue` does not extend the timeout of the request.
+    fixture.now = fixture.now + Span::secs(10);
+    assert_eq!(fixture.read_to_end(&mut socket), "");
 }
 
 #[test]
 fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
-    let mut side = Side::new(CONNECTIONS);
+    let mut fixture = Fixture::new(CONNECTIONS);
     let two = "GET /version HTTP/1.1\r\nHost: h\r\n\r\nHEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n";
-    let response = side.ask(format!("{two}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
+    let response = fixture.ask(format!("{two}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
     let starts: Vec<usize> = response.match_indices("HTTP/1.1 ").map(|(start, _)| start).collect();
     assert_eq!(starts.len(), 3, "{response}");
     assert!(response[..starts[1]].contains(&format!("\"ios\":\"{VERSION}\"}}\n")), "{response}");
     assert!(response[starts[1]..starts[2]].ends_with("\r\n\r\n"), "no body: {response}");
     assert!(response[starts[2]..].starts_with("HTTP/1.1 400 "), "{response}");
-    assert_eq!(side.clients.gateway.responses(), &BTreeMap::from([(200, 2)]));
+    assert_eq!(fixture.clients.gateway.responses(), &BTreeMap::from([(200, 2)]));
 }
 
 #[test]
 fn a_client_that_sends_but_does_not_read_is_cut_off() {
-    let mut side = Side::new(CONNECTIONS);
-    let mut socket = side.connect();
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
-    let is_stuck = |side: &Side| side.clients.has_unsent();
+    let is_stuck = |fixture: &Fixture| fixture.clients.has_unsent();
     for _ in 0..10 * POLLS_MAX {
-        if is_stuck(&side) {
+        if is_stuck(&fixture) {
             break;
         }
         socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
-        side.turn();
+        fixture.turn();
     }
-    assert!(is_stuck(&side), "the system takes everything");
+    assert!(is_stuck(&fixture), "the system takes everything");
     for _ in 0..4 {
-        side.now = side.now + Span::secs(10);
+        fixture.now = fixture.now + Span::secs(10);
         let _ = socket.write_all(b"G");
-        (0..3).for_each(|_| side.turn());
+        (0..3).for_each(|_| fixture.turn());
     }
-    assert!(side.count() == 0);
+    assert!(fixture.count() == 0);
 }
 
 #[test]
-fn a_client_that_goes_away_is_noticed_even_if_it_has_sent_too_much() {
-    let mut side = Side::new(CONNECTIONS);
-    let mut socket = side.connect();
+fn disconnect_is_detected_under_backpressure() {
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(b"POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n{}").unwrap();
     for _ in 0..POLLS_MAX {
-        if side.clients.table.iter().any(|(_, connection)| connection.has_backpressure()) {
+        if fixture.clients.table.iter().any(|(_, connection)| connection.has_backpressure()) {
             break;
         }
         // The system may have no room for a while.
         let _ = socket.write(&[b'G'; 16 << 10]);
-        side.turn();
+        fixture.turn();
     }
-    assert!(side.clients.table.iter().all(|(_, connection)| connection.has_backpressure()));
+    assert!(fixture.clients.table.iter().all(|(_, connection)| connection.has_backpressure()));
     drop(socket);
     for _ in 0..POLLS_MAX {
-        if side.count() == 0 {
+        if fixture.count() == 0 {
             return;
         }
-        side.turn();
+        fixture.turn();
     }
     panic!("the connection is still there");
 }
 
 #[test]
 fn readiness_reports_the_failed_check() {
-    let check = |change: fn(&mut Side), words: &str| {
-        let mut side = Side::new(CONNECTIONS);
-        change(&mut side);
-        let (code, verbose) = side.get("/readyz?verbose");
+    let check = |change: fn(&mut Fixture), words: &str| {
+        let mut fixture = Fixture::new(CONNECTIONS);
+        change(&mut fixture);
+        let (code, verbose) = fixture.get("/readyz?verbose");
         assert!(code == 503 && verbose.contains(words), "{verbose}");
-        let (code, health) = side.get("/health");
+        let (code, health) = fixture.get("/health");
         assert!(code == 503 && health.starts_with("{\"health\":\"false\",\"reason\":\""), "{health}");
-        assert_eq!(side.get("/livez"), (200, "ok\n".to_owned()));
+        assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
     };
-    check(|side| side.status.leader = None, "[-]leader-known failed: no leader is known; the node is follower\n");
+    check(|fixture| fixture.status.leader = None, "[-]leader-known failed: no leader is known; the node is follower\n");
     check(
-        |side| side.status.reachable.clear(),
+        |fixture| fixture.status.reachable.clear(),
         "[-]leader-heard failed: no link to n0\n[+]caught-up ok\n[+]writable ok\n[+]committing ok\n\
          not ready: leader-heard\n",
     );
-    check(|side| side.status.role = Role::Stopping, "[-]running failed: the node is stopping\n");
-    check(|side| side.status.role = Role::Learner, "[-]running failed: the node is learner\n");
-    check(|side| side.lag = Some(4097), "[-]caught-up failed: it is 4097 entries behind\n");
-    check(|side| side.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");
-    check(|side| side.storage = Storage::Full, "[-]writable failed: its disk is full, so it stores nothing new\n");
-    let mut side = Side::new(CONNECTIONS);
-    side.lag = Some(4096);
+    check(|fixture| fixture.status.role = Role::Stopping, "[-]running failed: the node is stopping\n");
+    check(|fixture| fixture.status.role = Role::Learner, "[-]running failed: the node is learner\n");
+    check(|fixture| fixture.lag = Some(4097), "[-]caught-up failed: it is 4097 entries behind\n");
+    check(|fixture| fixture.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");
+    check(
+        |fixture| fixture.storage = Storage::Full,
+        "[-]writable failed: its disk is full, so it stores nothing new\n",
+    );
+    let mut fixture = Fixture::new(CONNECTIONS);
+    fixture.lag = Some(4096);
     let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\n\
                    [+]committing ok\nok\n";
     let of_etcd = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";
-    assert_eq!(side.get("/readyz?verbose"), (200, format!("{of_etcd}{verbose}")));
-    assert_eq!(side.get("/health"), (200, "{\"health\":\"true\",\"reason\":\"\"}\n".to_owned()));
+    assert_eq!(fixture.get("/readyz?verbose"), (200, format!("{of_etcd}{verbose}")));
+    assert_eq!(fixture.get("/health"), (200, "{\"health\":\"true\",\"reason\":\"\"}\n".to_owned()));
 }
 
 #[test]
 fn probes_take_the_names_and_parameters_of_etcd() {
-    let mut side = Side::new(CONNECTIONS);
-    side.status.leader = None;
+    let mut fixture = Fixture::new(CONNECTIONS);
+    fixture.status.leader = None;
     for (path, expected) in [
         ("/readyz/linearizable_read", 503),
         ("/readyz/linearizable_read?exclude=linearizable_read", 503),
@@ -224,19 +227,19 @@ fn probes_take_the_names_and_parameters_of_etcd() {
         ("/health?exclude=NOSPACE&serializable=true", 200),
         ("/health?serializable=false", 503),
     ] {
-        assert_eq!(side.get(path).0, expected, "{path}");
+        assert_eq!(fixture.get(path).0, expected, "{path}");
     }
-    assert_eq!(side.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
-    assert_eq!(side.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
-    assert_eq!(side.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
-    (side.status.role, side.status.unknown, side.lag) = (Role::Learner, 1, None);
-    assert_eq!((side.get("/readyz/non_learner").0, side.get("/readyz/data_corruption").0), (503, 503));
+    assert_eq!(fixture.get("/livez?verbose=1").1, "[+]serializable_read ok\nok\n");
+    assert_eq!(fixture.get("/livez?verbose&exclude=serializable_read").1, "ok\n");
+    assert_eq!(fixture.get("/readyz/non_learner?verbose").1, "[+]non_learner ok\nok\n");
+    (fixture.status.role, fixture.status.unknown, fixture.lag) = (Role::Learner, 1, None);
+    assert_eq!((fixture.get("/readyz/non_learner").0, fixture.get("/readyz/data_corruption").0), (503, 503));
 }
 
 #[test]
 fn a_follower_passes_commands_to_its_node() {
-    let mut side = Side::new(CONNECTIONS);
-    let mut socket = side.connect();
+    let mut fixture = Fixture::new(CONNECTIONS);
+    let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(b"GET /keys/A HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
     let reads = |input: &Input| {
@@ -246,19 +249,19 @@ fn a_follower_passes_commands_to_its_node() {
         )
     };
     for _ in 0..POLLS_MAX {
-        if side.inputs.iter().any(reads) {
+        if fixture.inputs.iter().any(reads) {
             return;
         }
-        side.turn();
+        fixture.turn();
     }
-    panic!("nothing is asked: {:?}", side.inputs);
+    panic!("nothing is asked: {:?}", fixture.inputs);
 }
 
 #[test]
 fn metrics_show_the_status_of_the_node() {
-    let mut side = Side::new(CONNECTIONS);
-    NoteLog::new(&side.metrics).record(Time(1), &Note::Whole, true);
-    let (_, page) = side.get("/metrics");
+    let mut fixture = Fixture::new(CONNECTIONS);
+    NoteLog::new(&fixture.metrics).record(Time(1), &Note::Whole, true);
+    let (_, page) = fixture.get("/metrics");
     let samples: BTreeMap<&str, &str> =
         page.lines().filter(|line| !line.starts_with('#')).map(|line| line.rsplit_once(' ').unwrap()).collect();
     for (name, value) in [

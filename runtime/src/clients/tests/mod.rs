@@ -9,7 +9,7 @@ use crate::seam::{Diagnostics, MemberStatus};
 use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Span, View,
-    message::{Body, ClientRequest, Filled, Host, Report, Role, Status, Storage},
+    message::{Body, ClientRequest, Host, Report, Role, Status, Storage, Utilization},
     wire::{FrameReader, Framed, SmallPayloads},
 };
 use iosdb_gateway::{Limits, Version};
@@ -25,7 +25,7 @@ use std::{
 const POLLS_MAX: usize = 500;
 
 /// The client side of a follower.
-struct Side {
+struct Fixture {
     poll: Poll,
     clients: Clients,
     metrics: Registry,
@@ -87,7 +87,7 @@ fn responses(socket: &mut TcpStream) -> Vec<ClientResponse> {
     responses
 }
 
-impl Side {
+impl Fixture {
     fn new(connections: usize) -> Self {
         Self::with(ClientLimits { connections, idle: Span::ZERO, ..ClientLimits::default() })
     }
@@ -95,7 +95,7 @@ impl Side {
     fn with(limits: ClientLimits) -> Self {
         let metrics = Registry::default();
         let router = Router::new(false, Version::default(), &metrics);
-        let mut side = Self {
+        let mut fixture = Self {
             poll: Poll::new().unwrap(),
             clients: Clients::new(limits, Gateway::new("http", Limits::default(), 1), router, &metrics),
             metrics,
@@ -106,9 +106,9 @@ impl Side {
             lag: Some(0),
             storage: Storage::Writable,
         };
-        side.clients.open();
-        side.listen(Scope::Full);
-        side
+        fixture.clients.open();
+        fixture.listen(Scope::Full);
+        fixture
     }
 
     /// Adds a listener. Further connections go to it.
@@ -154,10 +154,10 @@ impl Side {
         let report = Report {
             status: self.status.clone(),
             client_addresses: BTreeMap::new(),
-            queued: Filled { used: 6, limit: 10 },
-            kept: Filled { used: 7, limit: 100 },
+            queued: Utilization { used: 6, limit: 10 },
+            kept: Utilization { used: 7, limit: 100 },
             launches: BTreeMap::new(),
-            kept_bytes: Filled::default(),
+            kept_bytes: Utilization::default(),
             lag: self.lag,
             usage: Default::default(),
             host: Host {
@@ -188,7 +188,7 @@ impl Side {
     /// Sends a native request, and returns the connection's id.
     fn identify(&mut self, socket: &mut TcpStream) -> ConnectionId {
         socket.write_all(&frame(&ClientRequest::new(1, Body::Hello))).unwrap();
-        self.turn_until(|side| !side.inputs.is_empty());
+        self.turn_until(|fixture| !fixture.inputs.is_empty());
         match self.inputs.pop_front() {
             Some(Input::Client { connection, request: ClientRequest { tag: 1, body: Body::Hello, .. } }) => connection,
             other => panic!("{other:?}"),

@@ -9,9 +9,9 @@ use iosdb_core::{
 
 #[test]
 fn invalid_requests_close_only_their_own_connection() {
-    let mut side = Side::new(100);
-    let mut good = side.connect();
-    let connection = side.identify(&mut good);
+    let mut fixture = Fixture::new(100);
+    let mut good = fixture.connect();
+    let connection = fixture.identify(&mut good);
     let mut huge = frame(&ClientRequest::new(1, Body::Hello));
     huge[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
     let head_checksum = checksum(&[&huge[..16]]).to_le_bytes();
@@ -19,13 +19,13 @@ fn invalid_requests_close_only_their_own_connection() {
     let peer = frame(&PeerMessage::PreVote { view: View::ZERO });
     let noise: Vec<u8> = (0..4096u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     for bad in [&huge[..], &peer, &noise, b" {}\n", b"\x00"] {
-        let mut socket = side.connect();
+        let mut socket = fixture.connect();
         socket.write_all(bad).unwrap();
-        side.turn_until(|_| is_closed(&mut socket));
+        fixture.turn_until(|_| is_closed(&mut socket));
     }
-    assert!(side.inputs.is_empty(), "the core hears nothing of it: {:?}", side.inputs);
-    side.reply(connection, 10);
-    side.turn();
+    assert!(fixture.inputs.is_empty(), "the core hears nothing of it: {:?}", fixture.inputs);
+    fixture.reply(connection, 10);
+    fixture.turn();
     let mut reader = FrameReader::<ClientResponse>::default();
     let mut bytes = [0; 256];
     let read = good.read(&mut bytes).unwrap();
@@ -37,60 +37,60 @@ fn invalid_requests_close_only_their_own_connection() {
 
 #[test]
 fn only_connections_without_a_request_are_closed_early() {
-    let mut side = Side::new(100);
-    let mut asked = side.connect();
-    side.identify(&mut asked);
-    let mut silent = side.connect();
-    let mut slow = side.connect();
+    let mut fixture = Fixture::new(100);
+    let mut identified = fixture.connect();
+    fixture.identify(&mut identified);
+    let mut silent = fixture.connect();
+    let mut slow = fixture.connect();
     slow.write_all(&frame(&ClientRequest::new(1, Body::Hello))[..12]).unwrap();
-    (0..5).for_each(|_| side.turn());
+    (0..5).for_each(|_| fixture.turn());
     assert!(!is_closed(&mut silent) && !is_closed(&mut slow));
-    side.now = side.clients.deadline().expect("unidentified connections have a deadline");
-    assert!(side.now > Time(1));
-    side.turn_until(|_| is_closed(&mut silent) && is_closed(&mut slow));
-    assert!(!is_closed(&mut asked));
-    assert_eq!((side.clients.deadline(), side.inputs.len()), (None, 0));
+    fixture.now = fixture.clients.deadline().expect("unidentified connections have a deadline");
+    assert!(fixture.now > Time(1));
+    fixture.turn_until(|_| is_closed(&mut silent) && is_closed(&mut slow));
+    assert!(!is_closed(&mut identified));
+    assert_eq!((fixture.clients.deadline(), fixture.inputs.len()), (None, 0));
 }
 
 #[test]
 fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
     let flow = |connection, open| Input::Flow { connection, open };
-    let mut side = Side::new(100);
-    let mut socket = side.connect();
-    let connection = side.identify(&mut socket);
+    let mut fixture = Fixture::new(100);
+    let mut socket = fixture.connect();
+    let connection = fixture.identify(&mut socket);
     // More than the system's buffers hold, and above the backpressure limit.
     let large = 7 << 20;
-    side.reply(connection, large);
-    side.turn();
+    fixture.reply(connection, large);
+    fixture.turn();
     socket.write_all(&frame(&ClientRequest::new(2, Body::Hello))).unwrap();
-    (0..5).for_each(|_| side.turn());
-    assert_eq!(side.inputs, [flow(connection, false)], "its requests wait");
-    side.inputs.clear();
+    (0..5).for_each(|_| fixture.turn());
+    assert_eq!(fixture.inputs, [flow(connection, false)], "its requests wait");
+    fixture.inputs.clear();
     let mut read = 0;
     socket.set_nonblocking(true).unwrap();
     let mut buffer = vec![0; 1 << 20];
-    side.turn_until(|side| {
+    fixture.turn_until(|fixture| {
         read += socket.read(&mut buffer).unwrap_or(0);
-        side.inputs.len() == 2
+        fixture.inputs.len() == 2
     });
     let caller = iosdb_core::Caller::at(socket.local_addr().unwrap());
     let hello = Input::Client { connection, request: ClientRequest { caller, ..ClientRequest::new(2, Body::Hello) } };
-    assert_eq!(side.inputs, [flow(connection, true), hello]);
-    side.inputs.clear();
+    assert_eq!(fixture.inputs, [flow(connection, true), hello]);
+    fixture.inputs.clear();
 
-    let before = side.clients.usage().memory.used;
-    (0..40).for_each(|_| side.reply(connection, 1 << 20));
-    assert_eq!(side.inputs, [Input::Gone { connection }], "the core is answered once");
-    assert!(side.clients.usage().memory.used < before + (9 << 20), "and its memory is free");
+    let before = fixture.clients.usage().memory.used;
+    (0..40).for_each(|_| fixture.reply(connection, 1 << 20));
+    assert_eq!(fixture.inputs, [Input::Gone { connection }], "the core is answered once");
+    assert!(fixture.clients.usage().memory.used < before + (9 << 20), "and its memory is free");
 }
 
 #[test]
 fn surplus_connections_are_refused_until_there_is_room() {
-    let mut side = Side::new(2);
-    let mut first = side.connect();
-    let connection = side.identify(&mut first);
-    let _second = side.connect();
-    let mut third = side.connect();
+    let mut fixture = Fixture::new(2);
+    let mut first = fixture.connect();
+    let connection = fixture.identify(&mut first);
+    let _second = fixture.connect();
+    let mut third = fixture.connect();
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"x") });
     let session = SessionId { index: Index(1), position: 0 };
     let write = ClientRequest::new(
@@ -104,107 +104,111 @@ fn surplus_connections_are_refused_until_there_is_room() {
         },
     );
     third.write_all(&[frame(&read), frame(&write)].concat()).unwrap();
-    side.turns(3);
+    fixture.turns(3);
     let refused = |request| ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
     assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
-    assert!(side.inputs.is_empty(), "the node hears nothing of it: {:?}", side.inputs);
+    assert!(fixture.inputs.is_empty(), "the node hears nothing of it: {:?}", fixture.inputs);
 
     // Requests for the member's status are answered in any case.
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
-    side.turn_until(|side| !side.inputs.is_empty());
+    fixture.turn_until(|fixture| !fixture.inputs.is_empty());
     drop(first);
-    side.turn_until(|side| side.inputs.contains(&Input::Gone { connection }));
-    side.inputs.clear();
-    side.identify(&mut third);
-    side.now = side.now + Span::secs(60);
-    side.turns(3);
+    fixture.turn_until(|fixture| fixture.inputs.contains(&Input::Gone { connection }));
+    fixture.inputs.clear();
+    fixture.identify(&mut third);
+    fixture.now = fixture.now + Span::secs(60);
+    fixture.turns(3);
     assert!(!is_closed(&mut third), "there is room for it now");
-    assert_eq!((side.count(), side.clients.usage().refusals.connections), (1, 1));
+    assert_eq!((fixture.count(), fixture.clients.usage().refusals.connections), (1, 1));
 }
 
 #[test]
-fn surplus_connections_time_out_and_the_oldest_gives_way() {
-    let mut side = Side::new(1);
-    let mut first = side.connect();
-    side.identify(&mut first);
-    let mut surplus: Vec<TcpStream> = (0..SURPLUS_MAX).map(|_| side.connect()).collect();
-    side.turn_until(|side| side.count() == 1 + SURPLUS_MAX);
-    surplus.push(side.connect());
+fn surplus_connections_time_out_and_the_oldest_is_evicted() {
+    let mut fixture = Fixture::new(1);
+    let mut first = fixture.connect();
+    fixture.identify(&mut first);
+    let mut surplus: Vec<TcpStream> = (0..SURPLUS_MAX).map(|_| fixture.connect()).collect();
+    fixture.turn_until(|fixture| fixture.count() == 1 + SURPLUS_MAX);
+    surplus.push(fixture.connect());
     let mut oldest = surplus.remove(0);
-    side.turn_until(|_| is_closed(&mut oldest));
+    fixture.turn_until(|_| is_closed(&mut oldest));
     surplus[0].write_all(b"\xb5 is followed by rubbish").unwrap();
-    side.turn_until(|_| is_closed(&mut surplus[0]));
+    fixture.turn_until(|_| is_closed(&mut surplus[0]));
     surplus[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
-    side.turn_until(|_| responses(&mut surplus[1]).len() == 1);
+    fixture.turn_until(|_| responses(&mut surplus[1]).len() == 1);
     assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
-    let heard = side.identify(&mut surplus[2]);
-    side.now = side.clients.deadline().unwrap();
-    side.turn_until(|side| side.count() == 1);
+    let received = fixture.identify(&mut surplus[2]);
+    fixture.now = fixture.clients.deadline().unwrap();
+    fixture.turn_until(|fixture| fixture.count() == 1);
     assert!(surplus.iter_mut().all(is_closed) && !is_closed(&mut first));
-    assert_eq!(side.inputs, [Input::Gone { connection: heard }], "only a connection known to the core is reported");
+    assert_eq!(
+        fixture.inputs,
+        [Input::Gone { connection: received }],
+        "only a connection known to the core is reported"
+    );
 }
 
 #[test]
 fn only_idle_connections_are_closed() {
-    let mut side = Side::with(ClientLimits { connections: 9, idle: Span::secs(10), ..ClientLimits::default() });
-    let [mut silent, mut asking, mut answered] = [side.connect(), side.connect(), side.connect()];
-    let gone = side.identify(&mut silent);
-    side.identify(&mut asking);
-    let to = side.identify(&mut answered);
-    side.now = Time(1) + Span::secs(9);
-    side.turn();
-    side.identify(&mut asking);
-    side.reply(to, 10);
-    side.turn();
-    side.now = Time(1) + Span::secs(10);
-    side.turn_until(|_| is_closed(&mut silent));
-    assert_eq!(side.inputs, [Input::Gone { connection: gone }]);
-    side.turns(3);
+    let mut fixture = Fixture::with(ClientLimits { connections: 9, idle: Span::secs(10), ..ClientLimits::default() });
+    let [mut silent, mut asking, mut answered] = [fixture.connect(), fixture.connect(), fixture.connect()];
+    let gone = fixture.identify(&mut silent);
+    fixture.identify(&mut asking);
+    let to = fixture.identify(&mut answered);
+    fixture.now = Time(1) + Span::secs(9);
+    fixture.turn();
+    fixture.identify(&mut asking);
+    fixture.reply(to, 10);
+    fixture.turn();
+    fixture.now = Time(1) + Span::secs(10);
+    fixture.turn_until(|_| is_closed(&mut silent));
+    assert_eq!(fixture.inputs, [Input::Gone { connection: gone }]);
+    fixture.turns(3);
     assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
-    side.now = Time(1) + Span::secs(19);
-    side.turn_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
+    fixture.now = Time(1) + Span::secs(19);
+    fixture.turn_until(|_| is_closed(&mut asking) && is_closed(&mut answered));
 }
 
 #[test]
 fn unidentified_connections_take_no_memory_from_clients() {
-    let mut side = Side::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
-    let mut known = side.connect();
-    let connection = side.identify(&mut known);
+    let mut fixture = Fixture::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
+    let mut known = fixture.connect();
+    let connection = fixture.identify(&mut known);
     // Each starts a request and never completes it.
     let request =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: vec![0; 1 << 20].into() }));
-    let mut unidentified: Vec<TcpStream> = (0..20).map(|_| side.connect()).collect();
+    let mut unidentified: Vec<TcpStream> = (0..20).map(|_| fixture.connect()).collect();
     let mut most = 0;
     for piece in request.chunks(16 << 10).take(20) {
         for unidentified in &mut unidentified {
             // Closed connections refuse the data.
             let _ = unidentified.write_all(piece);
         }
-        side.turn();
-        most = most.max(side.clients.usage().memory.used);
+        fixture.turn();
+        most = most.max(fixture.clients.usage().memory.used);
     }
     let closed = unidentified.iter_mut().map(is_closed).filter(|closed| *closed).count();
     assert!((1 << 19..3 << 19).contains(&most), "a sixteenth, give or take what one turn brings: {most}");
-    assert!(closed > 0 && side.inputs.is_empty(), "{closed} closed");
-    side.reply(connection, 1 << 20);
-    side.turn();
+    assert!(closed > 0 && fixture.inputs.is_empty(), "{closed} closed");
+    fixture.reply(connection, 1 << 20);
+    fixture.turn();
     assert!(!is_closed(&mut known));
 
     // At the limit for all clients, the connection that holds most is closed.
-    let mut others: Vec<TcpStream> = (0..3).map(|_| side.connect()).collect();
-    let names: Vec<ConnectionId> = others.iter_mut().map(|other| side.identify(other)).collect();
-    names.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(name, length)| side.reply(*name, length));
-    side.turn();
-    side.inputs.retain(|input| !matches!(input, Input::Flow { .. }));
-    assert_eq!(side.inputs, [Input::Gone { connection: names[1] }]);
+    let mut others: Vec<TcpStream> = (0..3).map(|_| fixture.connect()).collect();
+    let names: Vec<ConnectionId> = others.iter_mut().map(|other| fixture.identify(other)).collect();
+    names.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(name, length)| fixture.reply(*name, length));
+    fixture.turn();
+    fixture.inputs.retain(|input| !matches!(input, Input::Flow { .. }));
+    assert_eq!(fixture.inputs, [Input::Gone { connection: names[1] }]);
 }
 
 #[test]
 fn one_iteration_reads_a_limited_share() {
-    let mut side = Side::new(100);
-    let mut sockets: Vec<TcpStream> = (0..64).map(|_| side.connect()).collect();
+    let mut fixture = Fixture::new(100);
+    let mut sockets: Vec<TcpStream> = (0..64).map(|_| fixture.connect()).collect();
     for socket in &mut sockets {
-        side.identify(socket);
+        fixture.identify(socket);
     }
     // Small enough that the system buffers each request completely until it is read.
     let request =
@@ -213,8 +217,8 @@ fn one_iteration_reads_a_limited_share() {
         socket.write_all(&request).unwrap();
     }
     let mut turns = Vec::new();
-    side.turn_until(|side| {
-        turns.push(std::mem::take(&mut side.inputs).len());
+    fixture.turn_until(|fixture| {
+        turns.push(std::mem::take(&mut fixture.inputs).len());
         turns.iter().sum::<usize>() == 64
     });
     assert!(turns.iter().all(|requests| *requests <= 33), "no turn takes all of them: {turns:?}");
@@ -222,24 +226,24 @@ fn one_iteration_reads_a_limited_share() {
 
 #[test]
 fn busy_clients_do_not_starve_others() {
-    let mut side = Side::new(100);
+    let mut fixture = Fixture::new(100);
     // Each sends without pause, and one iteration reads the data of at most four.
-    let mut sockets: Vec<TcpStream> = (0..12).map(|_| side.connect()).collect();
-    let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| side.identify(socket)).collect();
+    let mut sockets: Vec<TcpStream> = (0..12).map(|_| fixture.connect()).collect();
+    let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     let requests =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 8 << 10]) }))
             .repeat(64);
     let mut written = vec![0; sockets.len()];
     sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
-    let mut heard = vec![0; sockets.len()];
+    let mut received = vec![0; sockets.len()];
     for _ in 0..60 {
         for (socket, written) in sockets.iter_mut().zip(&mut written) {
             while let Ok(more) = socket.write(&requests[*written..]) {
                 *written = (*written + more) % requests.len();
             }
         }
-        side.turn();
-        for input in side.inputs.drain(..) {
+        fixture.turn();
+        for input in fixture.inputs.drain(..) {
             let Input::Client {
                 connection,
                 request: ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. },
@@ -247,18 +251,18 @@ fn busy_clients_do_not_starve_others() {
             else {
                 panic!("{input:?}")
             };
-            heard[names.iter().position(|name| *name == connection).unwrap()] += 1;
+            received[names.iter().position(|name| *name == connection).unwrap()] += 1;
         }
     }
-    let (least, most) = (heard.iter().min().unwrap(), heard.iter().max().unwrap());
-    assert!(10 * least > *most, "nobody has to wait for ever: {heard:?}");
+    let (least, most) = (received.iter().min().unwrap(), received.iter().max().unwrap());
+    assert!(10 * least > *most, "nobody has to wait for ever: {received:?}");
 }
 
 #[test]
 fn requests_of_many_clients_are_read_in_order_and_answered() {
-    let mut side = Side::new(200);
-    let mut sockets: Vec<TcpStream> = (0..100).map(|_| side.connect()).collect();
-    let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| side.identify(socket)).collect();
+    let mut fixture = Fixture::new(200);
+    let mut sockets: Vec<TcpStream> = (0..100).map(|_| fixture.connect()).collect();
+    let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     // Some requests are longer than a batched read, and some arrive in halves.
     let request = |tag| {
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; tag as usize * 20]) })
@@ -266,18 +270,18 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
     for tag in 0..150 {
         let bytes = frame(&request(tag));
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[..bytes.len() / 2]).unwrap());
-        side.turn();
+        fixture.turn();
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[bytes.len() / 2..]).unwrap());
-        side.turn_until(|side| side.inputs.len() == names.len());
-        for input in side.inputs.drain(..) {
+        fixture.turn_until(|fixture| fixture.inputs.len() == names.len());
+        for input in fixture.inputs.drain(..) {
             assert!(
-                matches!(&input, Input::Client { request: heard, .. } if heard.body == request(tag).body),
+                matches!(&input, Input::Client { request: received, .. } if received.body == request(tag).body),
                 "{input:?}"
             );
         }
-        names.iter().for_each(|name| side.reply(*name, tag as usize * 20));
+        names.iter().for_each(|name| fixture.reply(*name, tag as usize * 20));
     }
-    side.turn();
+    fixture.turn();
     for socket in &mut sockets {
         let received = responses(socket);
         assert_eq!(received.len(), 150);

@@ -10,7 +10,7 @@ const KEEP_ALIVE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n";
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const RANGE: &str = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
 
-impl Side {
+impl Fixture {
     /// A connection that has sent `request` in pieces of this length, with the first bytes of the response.
     fn exchange(&mut self, request: &[u8], piece: usize) -> (TcpStream, [u8; 9]) {
         let (mut socket, mut response) = (self.connect(), [0; 9]);
@@ -26,72 +26,76 @@ impl Side {
 
 #[test]
 fn protocol_is_detected_from_single_bytes() {
-    let mut side = Side::new(10);
-    assert_eq!(&side.exchange(KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
-    assert_eq!(side.exchange(HTTP2, 1).1[3], 4, "a frame with settings");
-    assert!(side.inputs.is_empty(), "{:?}", side.inputs);
-    let (mut native, payload) = (side.connect(), Bytes::from_static(KEEP_ALIVE));
+    let mut fixture = Fixture::new(10);
+    assert_eq!(&fixture.exchange(KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
+    assert_eq!(fixture.exchange(HTTP2, 1).1[3], 4, "a frame with settings");
+    assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
+    let (mut native, payload) = (fixture.connect(), Bytes::from_static(KEEP_ALIVE));
     let body = Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload };
     for byte in frame(&ClientRequest::new(1, body.clone())) {
         native.write_all(&[byte]).unwrap();
-        side.turn();
+        fixture.turn();
     }
-    side.turn_until(|side| !side.inputs.is_empty());
-    let Some(Input::Client { request, .. }) = side.inputs.pop_front() else { panic!() };
+    fixture.turn_until(|fixture| !fixture.inputs.is_empty());
+    let Some(Input::Client { request, .. }) = fixture.inputs.pop_front() else { panic!() };
     assert_eq!((request.body, request.caller.borrowed().address()), (body, native.local_addr().ok()));
 }
 
 #[test]
-fn frame_in_an_http_body_is_no_native_request() {
-    let mut side = Side::new(10);
-    let (mut socket, hello) = (side.connect(), frame(&ClientRequest::new(1, Body::Hello)));
+fn frame_in_an_http_body_is_not_a_native_request() {
+    let mut fixture = Fixture::new(10);
+    let (mut socket, hello) = (fixture.connect(), frame(&ClientRequest::new(1, Body::Hello)));
     write!(socket, "POST /nothing HTTP/1.0\r\nContent-Length: {}\r\n\r\n", hello.len()).unwrap();
-    side.turns(2);
+    fixture.turns(2);
     socket.write_all(&hello).unwrap();
-    assert!(side.read_to_end(&mut socket).contains(" 404 ") && side.inputs.is_empty());
+    assert!(fixture.read_to_end(&mut socket).contains(" 404 ") && fixture.inputs.is_empty());
 }
 
 #[test]
 fn one_limit_counts_all_protocols_and_addresses() {
-    let mut side = Side::new(3);
-    let mut native = side.connect();
-    side.identify(&mut native);
-    let (mut http1, _) = side.exchange(KEEP_ALIVE, 99);
-    side.now = side.now + Span::millis(500);
-    side.listen(Scope::Full);
-    let (mut http2, _) = side.exchange(HTTP2, 99);
+    let mut fixture = Fixture::new(3);
+    let mut native = fixture.connect();
+    fixture.identify(&mut native);
+    let (mut http1, _) = fixture.exchange(KEEP_ALIVE, 99);
+    fixture.now = fixture.now + Span::millis(500);
+    fixture.listen(Scope::Full);
+    let (mut http2, _) = fixture.exchange(HTTP2, 99);
 
-    let mut fourth = side.connect();
+    let mut fourth = fixture.connect();
     fourth.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
     let refused = [ClientResponse::Refused { request: RequestKey::Tag(5), refusal: Refusal::OVERLOADED }];
-    side.turn_until(|_| responses(&mut fourth) == refused);
-    assert_eq!((side.get("/keys/a").0, &side.ask(RANGE)[9..12]), (503, "429"));
-    assert_eq!((side.get("/readyz").0, side.get("/metrics").0), (200, 200), "probes are answered above the limit");
-    assert_eq!((side.clients.usage().refusals.connections, side.inputs.len()), (5, 0));
+    fixture.turn_until(|_| responses(&mut fourth) == refused);
+    assert_eq!((fixture.get("/keys/a").0, &fixture.ask(RANGE)[9..12]), (503, "429"));
+    assert_eq!(
+        (fixture.get("/readyz").0, fixture.get("/metrics").0),
+        (200, 200),
+        "probes are answered above the limit"
+    );
+    assert_eq!((fixture.clients.usage().refusals.connections, fixture.inputs.len()), (5, 0));
 
     // The native connection is idle for longer, but it may wait for a watch.
-    side.now = side.now + Span::secs(2);
-    let mut fifth = side.connect();
-    side.turn_until(|_| is_closed(&mut http1));
-    side.identify(&mut fifth);
+    fixture.now = fixture.now + Span::secs(2);
+    let mut fifth = fixture.connect();
+    fixture.turn_until(|_| is_closed(&mut http1));
+    fixture.identify(&mut fifth);
     assert!(!is_closed(&mut native) && !is_closed(&mut http2));
-    assert_eq!(side.clients.usage().refusals.connections, 5);
+    assert_eq!(fixture.clients.usage().refusals.connections, 5);
 }
 
 #[test]
 fn one_budget_covers_all_protocols() {
     const KIB: usize = 1 << 10;
-    let upload = |side: &mut Side, socket: &mut TcpStream, bytes: &[u8]| {
+    let upload = |fixture: &mut Fixture, socket: &mut TcpStream, bytes: &[u8]| {
         for piece in bytes.chunks(32 * KIB) {
             socket.write_all(piece).unwrap();
-            side.turn();
+            fixture.turn();
         }
     };
     // Each fits into the budget alone. Whichever holds more is closed.
     for (native_bytes, http_bytes) in [(1000 * KIB, 500 * KIB), (250 * KIB, 1200 * KIB)] {
-        let mut side = Side::with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
-        let (mut native, mut http) = (side.connect(), side.connect());
-        side.identify(&mut native);
+        let mut fixture = Fixture::with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
+        let (mut native, mut http) = (fixture.connect(), fixture.connect());
+        fixture.identify(&mut native);
         let payload = vec![0; native_bytes].into();
         let read = frame(&ClientRequest::new(1, Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload }));
         let read = &read[..read.len() - 1];
@@ -100,34 +104,37 @@ fn one_budget_covers_all_protocols() {
         let mut both = [(&mut native, read), (&mut http, &put[..])];
         both.sort_by_key(|(_, bytes)| bytes.len());
         let [(small, few), (large, many)] = both;
-        upload(&mut side, large, many);
-        side.turn_until(|side| side.clients.usage().memory.used as usize >= many.len() - KIB);
-        upload(&mut side, small, few);
-        side.turn_until(|_| is_closed(large));
-        let usage = side.clients.usage();
+        upload(&mut fixture, large, many);
+        fixture.turn_until(|fixture| fixture.clients.usage().memory.used as usize >= many.len() - KIB);
+        upload(&mut fixture, small, few);
+        fixture.turn_until(|_| is_closed(large));
+        let usage = fixture.clients.usage();
         assert!(!is_closed(small) && !usage.memory.exceeds(100) && usage.refusals.out_of_memory == 1, "{usage:?}");
     }
 }
 
 #[test]
 fn metrics_address_serves_no_keys() {
-    let mut side = Side::new(10);
-    side.listen(Scope::Monitoring);
+    let mut fixture = Fixture::new(10);
+    fixture.listen(Scope::Monitoring);
     for path in ["/metrics", "/livez", "/readyz", "/health", "/version"] {
-        assert_eq!(side.get(path).0, 200, "{path}");
+        assert_eq!(fixture.get(path).0, 200, "{path}");
     }
-    assert_eq!((side.get("/keys/a").0, side.get("/request/get/a").0, &side.ask(RANGE)[9..12]), (403, 403, "403"));
-    assert!(side.ask(frame(&ClientRequest::new(1, Body::Hello))).starts_with("HTTP/1.1 400 "));
-    assert!(side.inputs.is_empty(), "{:?}", side.inputs);
+    assert_eq!(
+        (fixture.get("/keys/a").0, fixture.get("/request/get/a").0, &fixture.ask(RANGE)[9..12]),
+        (403, 403, "403")
+    );
+    assert!(fixture.ask(frame(&ClientRequest::new(1, Body::Hello))).starts_with("HTTP/1.1 400 "));
+    assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
 }
 
 #[test]
 fn opening_member_answers_probes_and_refuses_requests() {
-    let mut side = Side::new(10);
-    side.clients.is_open = false;
-    let waker = Waker::new(side.poll.registry(), Source::Waker.token()).unwrap();
+    let mut fixture = Fixture::new(10);
+    fixture.clients.is_open = false;
+    let waker = Waker::new(fixture.poll.registry(), Source::Waker.token()).unwrap();
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
-    let (pages, native) = serve_meanwhile(&mut side.clients, &mut side.poll, &waker, |opening| {
+    let (pages, native) = serve_meanwhile(&mut fixture.clients, &mut fixture.poll, &waker, |opening| {
         let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         let address = listener.address().unwrap();
         opening.serve(listener, Scope::Full);

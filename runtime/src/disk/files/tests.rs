@@ -1,4 +1,4 @@
-//! Tests of disk operations in every persistence mode, and of which errors are repeated.
+//! Tests of disk operations in every persistence mode, and of which errors are retried.
 
 use super::*;
 use rustix::io::Errno;
@@ -104,7 +104,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
             (slots, records) = (slots + 128, records + length as u64);
             assert!(content(&root) == expected, "{name}, round {round}");
         }
-        // Nothing remembered of a file is applied to the next one of the same name.
+        // No cached state of a file is applied to the next file of the same name.
         files[1].perform(&create);
         let writes = vec![(records, Bytes::from_static(b"new"))];
         assert_eq!(files[0].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
@@ -175,7 +175,7 @@ fn a_full_disk_is_reported_and_keeps_no_incomplete_file() {
 }
 
 #[test]
-fn temporary_errors_are_repeated() {
+fn transient_errors_are_retried() {
     let (root, files) = fixture();
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
     let health = || files.health().storage(Time::ZERO);

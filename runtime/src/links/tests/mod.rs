@@ -100,8 +100,8 @@ impl PeerSide {
         }
         let known = self.inputs.len();
         self.peers.turn(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
-        for place in known..self.inputs.len() {
-            if let Input::Link { peer, up: true } = self.inputs[place] {
+        for index in known..self.inputs.len() {
+            if let Input::Link { peer, up: true } = self.inputs[index] {
                 self.send(peer, &hello(self.id));
             }
         }
@@ -113,7 +113,7 @@ impl PeerSide {
         self.peers.send(Time(1), NodeSet::only(to), encoder.encode(message).unwrap(), message.is_bulk());
     }
 
-    fn hears(&self, peer: u8, message: &PeerMessage) -> bool {
+    fn has_received(&self, peer: u8, message: &PeerMessage) -> bool {
         self.inputs.contains(&Input::Peer { from: NodeId(peer), message: message.clone() })
     }
 
@@ -163,11 +163,11 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| {
-        sides[0].hears(1, &hello(NodeId(1))) && sides[1].hears(0, &hello(NodeId(0)))
+        sides[0].has_received(1, &hello(NodeId(1))) && sides[1].has_received(0, &hello(NodeId(0)))
     });
     let question = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) } };
     low.send(NodeId(1), &question);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].hears(0, &question));
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].has_received(0, &question));
     assert_eq!((low.links(1, true), high.links(0, true)), (1, 1), "one link, told once at each end");
     assert_eq!((low.links(1, false), high.links(0, false)), (0, 0));
 }
@@ -190,7 +190,7 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
         }
         leader.peers.flush(Time(1), &mut leader.inputs);
     };
-    let heard = |side: &PeerSide| {
+    let received = |side: &PeerSide| {
         let from_leader = |input: &Input| match input {
             Input::Peer { message: PeerMessage::PreVote { view }, .. } => Some(view.round),
             _ => None,
@@ -203,14 +203,14 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
         sides[1..].iter().all(|side| side.inputs.len() > 200_000)
     });
     let all: Vec<u64> = (0..200_000).collect();
-    assert!(heard(&staying) == all && heard(&gone) == all);
+    assert!(received(&staying) == all && received(&gone) == all);
 
     // A link that breaks meanwhile does not affect the other.
     drop(gone);
     ask(&mut leader, 200_000..200_100);
     ask(&mut leader, 200_100..200_200);
     run(&mut [&mut leader, &mut staying], &mut now, |sides| sides[1].inputs.len() >= all.len() + 200);
-    assert!(heard(&staying).into_iter().eq(0..200_200));
+    assert!(received(&staying).into_iter().eq(0..200_200));
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn every_address_of_a_peers_name_is_tried() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_connection_attempt_without_answer_times_out_and_is_repeated() {
+fn connect_times_out_and_is_retried() {
     let (mut low, mut high) = pair();
     // One connection fills the listener's backlog, so further attempts get no answer.
     rustix::net::listen(low.peers.listener(), 0).unwrap();
@@ -250,7 +250,7 @@ fn a_connection_attempt_without_answer_times_out_and_is_repeated() {
 }
 
 #[test]
-fn a_broken_link_is_connected_again() {
+fn broken_link_reconnects() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
@@ -286,7 +286,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
 }
 
 #[test]
-fn only_a_few_peers_that_are_no_members_get_a_link() {
+fn links_to_non_members_are_limited() {
     let (mut low, _) = pair();
     let (mut now, mut sockets) = (Time(1), Vec::new());
     for id in 10..19 {
@@ -304,10 +304,10 @@ fn only_a_few_peers_that_are_no_members_get_a_link() {
 }
 
 #[test]
-fn a_stranger_gets_no_echo() {
+fn unidentified_peer_gets_no_echo() {
     let (mut low, _) = pair();
     let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
-    let piece = Piece::<()> { frame: None, range: 0..0, is_last: false, wants_echo: true, has_backlog: false };
+    let piece = Piece::<()> { frame: None, range: 0..0, is_last: false, wants_ack: true, has_backlog: false };
     socket.write_all(&piece.head()).unwrap();
     socket.set_nonblocking(true).unwrap();
     run(&mut [&mut low], &mut Time(1), |_| socket.peek(&mut [0]).is_ok());

@@ -106,12 +106,12 @@ impl<'a> Reader<'a> {
         if ends {
             self.advance(1);
         } else if self.rest.is_empty() {
-            return Err(self.bad(format!("expected `{close}`, found the end")));
+            return Err(self.invalid(format!("expected `{close}`, found the end")));
         }
         Ok(ends)
     }
 
-    fn bad(&self, why: String) -> HistoryError {
+    fn invalid(&self, why: String) -> HistoryError {
         HistoryError { line: self.line, why }
     }
 
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
                 self.advance(end);
             } else if self.rest.starts_with("#_") {
                 if depth > DEPTH_MAX {
-                    return Err(self.bad(format!("forms are nested deeper than {DEPTH_MAX}")));
+                    return Err(self.invalid(format!("forms are nested deeper than {DEPTH_MAX}")));
                 }
                 self.advance(2);
                 self.skip(depth + 1)?;
@@ -147,10 +147,10 @@ impl<'a> Reader<'a> {
 
     fn form(&mut self, depth: usize) -> Result<Edn, HistoryError> {
         if depth > DEPTH_MAX {
-            return Err(self.bad(format!("forms are nested deeper than {DEPTH_MAX}")));
+            return Err(self.invalid(format!("forms are nested deeper than {DEPTH_MAX}")));
         }
         let Some(first) = self.rest.chars().next() else {
-            return Err(self.bad("expected a value, found the end".into()));
+            return Err(self.invalid("expected a value, found the end".into()));
         };
         match first {
             '[' => self.items(']', depth).map(Edn::Items),
@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
                 text.push_str(self.word());
                 Ok(Edn::Text(text))
             }
-            ']' | ')' | '}' => Err(self.bad(format!("expected a value, found `{first}`"))),
+            ']' | ')' | '}' => Err(self.invalid(format!("expected a value, found `{first}`"))),
             _ => Ok(self.atom()),
         }
     }

@@ -6,8 +6,8 @@
 //! [{:process 0, :type :invoke, :f :txn, :value [[:r :x nil] [:w :y 1]]} ...]
 //! ```
 //! A process has at most one pending operation. `:ok` means done, `:info` unknown, and `:fail` not done, whatever the
-//! reason. Only in a log does `:fail :cas` say more: that the condition was false. The value in the request of a read
-//! is ignored.
+//! reason. The exception is `:fail :cas` in a log, which means that the condition was false. The value in the request
+//! of a read is ignored.
 //!
 //! The initial keys depend on the model: a register contains nil, a lock is free, keys with appends contain an empty
 //! value, and every other store is empty.
@@ -92,12 +92,12 @@ impl Format {
 
 /// Parses a history in any of the formats. Format and model are detected unless given.
 pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<(History, Model), HistoryError> {
-    let unlike = || HistoryError {
+    let mismatch = || HistoryError {
         line: 1,
         why: "expected lines of JSON, EDN maps, or lines of a log with `jepsen.util -`, found none of these".into(),
     };
     let mut builder = Builder::default();
-    match format.or_else(|| Format::detect(text)).ok_or_else(unlike)? {
+    match format.or_else(|| Format::detect(text)).ok_or_else(mismatch)? {
         Format::Json => {
             let history: History = text.parse()?;
             let model = model.unwrap_or_else(|| own_model(&history));
@@ -116,9 +116,9 @@ fn jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     builder.is_log = true;
     for (line, number) in text.lines().zip(1..) {
         let Some((_, event)) = line.split_once(LOG_MARK) else { continue };
-        let bad = |why: &str| HistoryError { line: number, why: why.into() };
+        let invalid = |why: &str| HistoryError { line: number, why: why.into() };
         let mut reader = Reader::new(event, number);
-        let mut field = |what: &str| reader.read()?.ok_or_else(|| bad(&format!("expected {what}, found the end")));
+        let mut field = |what: &str| reader.read()?.ok_or_else(|| invalid(&format!("expected {what}, found the end")));
         let process = field("a process")?;
         if !matches!(process, Edn::Number(_)) {
             // Events of the nemesis and of Jepsen itself are skipped.
@@ -179,7 +179,7 @@ struct Event<'a> {
 }
 
 impl Event<'_> {
-    fn bad(&self, why: String) -> HistoryError {
+    fn invalid(&self, why: String) -> HistoryError {
         HistoryError { line: self.line, why }
     }
 
@@ -190,17 +190,18 @@ impl Event<'_> {
     fn pair(&self) -> Result<(&Edn, &Edn), HistoryError> {
         match self.value.items() {
             Some([expected, value]) => Ok((expected, value)),
-            _ => Err(self.bad(format!("expected two values such as [1 2], found {:.60}", self.value.content()))),
+            _ => Err(self.invalid(format!("expected two values such as [1 2], found {:.60}", self.value.content()))),
         }
     }
 
     fn micro_operations(&self) -> Result<Vec<(&str, Data, &Edn)>, HistoryError> {
-        let bad =
-            || self.bad(format!("expected reads and writes such as [[:r :x nil]], found {:.60}", self.value.content()));
-        let items = self.value.items().filter(|items| (1..=VERBS_MAX).contains(&items.len())).ok_or_else(bad)?;
+        let invalid = || {
+            self.invalid(format!("expected reads and writes such as [[:r :x nil]], found {:.60}", self.value.content()))
+        };
+        let items = self.value.items().filter(|items| (1..=VERBS_MAX).contains(&items.len())).ok_or_else(invalid)?;
         let micro = items.iter().map(|item| match item.items() {
             Some([Edn::Keyword(name), key, value]) => Ok((name.as_str(), data(key), value)),
-            _ => Err(bad()),
+            _ => Err(invalid()),
         });
         micro.collect()
     }
@@ -217,12 +218,12 @@ impl Event<'_> {
             "count" => Verb::Count,
             "cas" => {
                 let (expected, value) = self.pair()?;
-                Verb::Cas { key, expected: some(expected), value: data(value) }
+                Verb::Cas { key, expected: non_nil(expected), value: data(value) }
             }
             "acquire" => Verb::Cas { key, expected: None, value: "held".into() },
             "release" => Verb::Delete { key },
             "txn" => return self.transaction(),
-            _ => return Err(self.bad(format!("there is no operation :{function} in any model"))),
+            _ => return Err(self.invalid(format!("there is no operation :{function} in any model"))),
         }])
     }
 
@@ -230,18 +231,18 @@ impl Event<'_> {
         let verb = |(name, key, value): (&str, Data, &Edn)| match name {
             "r" | "read" => Ok(Verb::Get { key }),
             "w" | "write" => Ok(Verb::Put { key, value: data(value) }),
-            _ => Err(self.bad(format!("expected :r or :w, found :{name}"))),
+            _ => Err(self.invalid(format!("expected :r or :w, found :{name}"))),
         };
         self.micro_operations()?.into_iter().map(verb).collect()
     }
 
     /// The answer of a completed operation.
     fn answers(&self, function: &str, request: &[Verb]) -> Result<Vec<Answer>, HistoryError> {
-        let value = |value: &Edn| match some(value) {
-            Some(value) => Answer::Value { value, marks: None },
+        let value = |value: &Edn| match non_nil(value) {
+            Some(value) => Answer::Value { value, metadata: None },
             None => Answer::Missing,
         };
-        let unlike = |what: &str| self.bad(format!("expected {what}, found {:.60}", self.value.content()));
+        let mismatch = |what: &str| self.invalid(format!("expected {what}, found {:.60}", self.value.content()));
         Ok(vec![match function {
             "read" | "get" => value(self.value),
             "write" | "put" | "append" => Answer::Written { modified: None },
@@ -253,17 +254,21 @@ impl Event<'_> {
             },
             "exists" => match self.value {
                 Edn::Bool(there) => Answer::Exists { there: *there, modified: None },
-                _ => return Err(unlike("true or false")),
+                _ => return Err(mismatch("true or false")),
             },
-            "count" => Answer::Count(self.value.content().parse().map_err(|_| unlike("a number of keys"))?),
+            "count" => Answer::Count(self.value.content().parse().map_err(|_| mismatch("a number of keys"))?),
             _ => {
                 let micro = self.micro_operations()?;
-                let alike = request.len() == micro.len();
+                let has_same_length = request.len() == micro.len();
                 let answers = request.iter().zip(&micro).map(|(verb, (_, _, observed))| match verb {
                     Verb::Get { .. } => value(observed),
                     _ => Answer::Written { modified: None },
                 });
-                return if alike { Ok(answers.collect()) } else { Err(unlike("as many answers as were asked for")) };
+                return if has_same_length {
+                    Ok(answers.collect())
+                } else {
+                    Err(mismatch("as many answers as were asked for"))
+                };
             }
         }])
     }
@@ -273,7 +278,7 @@ fn data(value: &Edn) -> Data {
     Data::from(&*value.content())
 }
 
-fn some(value: &Edn) -> Option<Data> {
+fn non_nil(value: &Edn) -> Option<Data> {
     (*value != Edn::Nil).then(|| data(value))
 }
 
@@ -281,7 +286,7 @@ fn some(value: &Edn) -> Option<Data> {
 #[derive(Default)]
 struct Builder {
     history: History,
-    under_way: BTreeMap<u64, (usize, String)>,
+    pending: BTreeMap<u64, (usize, String)>,
     functions: BTreeSet<String>,
     /// Whether some get was answered with no value.
     missing: bool,
@@ -292,33 +297,36 @@ struct Builder {
 impl Builder {
     fn event(&mut self, event: &Event<'_>) -> Result<(), HistoryError> {
         let Edn::Keyword(function) = event.function else {
-            return Err(event.bad(format!("expected a keyword such as :read, found {:.60}", event.function.content())));
+            return Err(
+                event.invalid(format!("expected a keyword such as :read, found {:.60}", event.function.content()))
+            );
         };
         let process = event.process.content();
-        let process: u64 =
-            process.parse().map_err(|_| event.bad(format!("expected the number of a process, found {process:.60}")))?;
+        let process: u64 = process
+            .parse()
+            .map_err(|_| event.invalid(format!("expected the number of a process, found {process:.60}")))?;
         let kind = match event.kind {
             Edn::Keyword(kind) => kind.as_str(),
             _ => "",
         };
         if kind == "invoke" {
             let id = self.history.invoke(event.line as u64, process, event.request(function)?);
-            if let Some((other, _)) = self.under_way.insert(process, (id, function.clone())) {
+            if let Some((other, _)) = self.pending.insert(process, (id, function.clone())) {
                 let why = format!("process {process} begins while its operation {other} is still under way");
-                return Err(event.bad(why));
+                return Err(event.invalid(why));
             }
             self.functions.insert(function.clone());
             return Ok(());
         }
         if !["ok", "fail", "info"].contains(&kind) {
             let found = event.kind.content();
-            return Err(event.bad(format!("expected one of :invoke, :ok, :fail and :info, found {found:.60}")));
+            return Err(event.invalid(format!("expected one of :invoke, :ok, :fail and :info, found {found:.60}")));
         }
-        let Some((id, begun)) = self.under_way.remove(&process) else {
-            return Err(event.bad(format!("process {process} ends what it did not begin")));
+        let Some((id, begun)) = self.pending.remove(&process) else {
+            return Err(event.invalid(format!("process {process} ends what it did not begin")));
         };
         if begun != *function {
-            return Err(event.bad(format!("process {process} ends :{function}, yet it began :{begun}")));
+            return Err(event.invalid(format!("process {process} ends :{function}, yet it began :{begun}")));
         }
         let outcome = match kind {
             "ok" => {

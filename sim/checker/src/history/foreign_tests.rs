@@ -16,7 +16,7 @@ INFO  jepsen.util - 2\t:ok\t:read\t4
 ";
 
 #[test]
-fn a_log_of_a_register_is_read() {
+fn parses_jepsen_register_log() {
     let (history, model) = read(LOG, None, None).unwrap();
     assert_eq!((history.operations().len(), model), (4, Model::Register));
     assert_eq!(history.operations()[0].outcome, Outcome::Unknown);
@@ -38,7 +38,7 @@ process 2                      |--get: \"3\"--|
 /// In maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a log it means
 /// that the condition was false.
 #[test]
-fn a_failed_cas_tells_a_false_condition_in_a_log_alone() {
+fn failed_cas_means_false_condition_only_in_logs() {
     let events = [
         ["0", "invoke", "write", "3"],
         ["0", "ok", "write", "3"],
@@ -60,7 +60,7 @@ fn a_failed_cas_tells_a_false_condition_in_a_log_alone() {
 }
 
 #[test]
-fn maps_are_read_and_their_model_is_found() {
+fn parses_edn_maps_and_detects_model() {
     let invoke = |process: u64, rest: &str| format!("{{:process {process}, :type :invoke, {rest}}}\n");
     let ok = |process: u64, rest: &str| format!("{{:process {process}, :type :ok, {rest}}}\n");
     let both = |asked: &str, observed: &str| invoke(0, asked) + &ok(0, observed);
@@ -115,7 +115,7 @@ fn errors_name_their_line() {
 }
 
 #[test]
-fn no_damage_makes_the_reader_panic() {
+fn corrupt_input_never_panics() {
     let samples = [LOG.to_string(), LOG.replace("INFO  jepsen.util - ", "{:process ").replace('\n', "}\n")];
     for text in samples {
         for at in (0..text.len()).filter(|at| text.is_char_boundary(*at)) {

@@ -1,8 +1,8 @@
-//! Removes the traces of clients whose operations are not in the history, such as those that use locks.
+//! Removes the effects of clients whose operations are not in the history, such as those that use locks.
 
-use super::{Answer, Marks, Outcome};
+use super::{Answer, Metadata, Outcome};
 
-/// The changes that a history leaves out. Revisions and counts of keys show them all the same, until they are removed.
+/// The changes that a history leaves out. They still affect revisions and key counts, which must be corrected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LeftOut {
     /// The revisions of these changes in ascending order, each with the number of such keys after it.
@@ -29,15 +29,15 @@ impl LeftOut {
     pub fn remove_from(&self, outcome: &mut Outcome) {
         let Outcome::Done { revision: Some(revision), answers } = outcome else { return };
         let renumber = |revision: &mut u64| *revision -= self.up_to(*revision) as u64;
-        let renumber_marks = |marks: &mut Marks| {
-            renumber(&mut marks.created);
-            renumber(&mut marks.modified);
+        let renumber_metadata = |metadata: &mut Metadata| {
+            renumber(&mut metadata.created);
+            renumber(&mut metadata.modified);
         };
         for answer in answers {
             match answer {
-                Answer::Value { marks, .. } => marks.iter_mut().for_each(renumber_marks),
+                Answer::Value { metadata, .. } => metadata.iter_mut().for_each(renumber_metadata),
                 Answer::List { pairs, .. } => {
-                    pairs.iter_mut().filter_map(|(.., marks)| marks.as_mut()).for_each(renumber_marks);
+                    pairs.iter_mut().filter_map(|(.., metadata)| metadata.as_mut()).for_each(renumber_metadata);
                 }
                 Answer::Exists { modified, .. }
                 | Answer::Written { modified }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn revisions_and_counts_show_nothing_of_left_out_changes() {
+    fn left_out_changes_are_removed_from_revisions_and_counts() {
         let mut left_out = LeftOut::default();
         // Two keys are created at revision 2, and one is deleted at 4.
         left_out.add(2, false, true);

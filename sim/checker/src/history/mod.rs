@@ -75,12 +75,12 @@ impl Verb {
         Verb::List { prefix: prefix.into(), limit, from: Data::default(), keys_only: false }
     }
 
-    /// Whether it may change anything.
+    /// Whether it may modify the store.
     pub fn writes(&self) -> bool {
         matches!(self, Verb::Put { .. } | Verb::Append { .. } | Verb::Delete { .. } | Verb::Cas { .. })
     }
 
-    /// The key that it refers to, if it refers to a single one.
+    /// The key of a single-key verb.
     pub fn key(&self) -> Option<&Data> {
         match self {
             Verb::Get { key }
@@ -94,10 +94,10 @@ impl Verb {
     }
 }
 
-/// The revisions of a key's writes. Foreign histories do not contain them.
+/// The revisions and the version of a key. Foreign histories do not contain them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Marks {
+pub struct Metadata {
     /// The revision at which the key was created.
     pub created: u64,
     /// The revision of its latest write.
@@ -113,7 +113,8 @@ pub enum Answer {
     /// Get: the value.
     Value {
         value: Data,
-        marks: Option<Marks>,
+        #[serde(rename = "marks")]
+        metadata: Option<Metadata>,
     },
     /// Get: the key does not exist.
     Missing,
@@ -127,7 +128,7 @@ pub enum Answer {
     Count(u64),
     /// List: pairs in order, and whether there are more.
     List {
-        pairs: Vec<(Data, Data, Option<Marks>)>,
+        pairs: Vec<(Data, Data, Option<Metadata>)>,
         more: bool,
     },
     /// Put or append: done.
@@ -162,14 +163,14 @@ impl Answer {
 /// The result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It took effect between its two events.
+    /// The operation took effect between its two events.
     Done {
         /// The revision that it created or read; `None` in foreign histories.
         revision: Option<u64>,
         /// One answer for each verb.
         answers: Vec<Answer>,
     },
-    /// It never takes effect.
+    /// The operation never takes effect.
     NotDone,
     /// It may have taken effect, may still do so, or may never do so.
     Unknown,
@@ -370,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merging_orders_by_time_and_takes_ties_for_concurrent() {
+    fn merge_sorts_by_time_and_treats_ties_as_concurrent() {
         let mut one = History::new();
         let id = one.invoke(5, 1, vec![Verb::Count]);
         one.end(7, id, Outcome::NotDone);

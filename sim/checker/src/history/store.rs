@@ -5,9 +5,9 @@
 //!
 //! An empty store is at revision 1. Histories count changes, so their revisions are lower by one: see [`changes`].
 
-use super::{Answer, Marks, Outcome, Verb};
+use super::{Answer, Metadata, Outcome, Verb};
 use bytes::Bytes;
-use iosdb_core::{Revision, backup::DISTANCE};
+use iosdb_core::{Revision, backup::RESTORE_GAP};
 use iosdb_store as store;
 use iosdb_store::{
     BadRequest, Codec, DecodeReplyError, Found, Keys, Operation, Part, Range, Reply, Transaction, check,
@@ -43,10 +43,10 @@ pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
     Ok(Bytes::from(request))
 }
 
-/// The number of changes up to a revision. A simulated cluster that was restored from a backup begins a whole number of
-/// distances later.
+/// The number of changes up to a revision. A simulated cluster that was restored from a backup begins at an offset that
+/// is a multiple of [`DISTANCE`].
 pub fn changes(revision: Revision) -> u64 {
-    revision.0.saturating_sub(1) % DISTANCE
+    revision.0.saturating_sub(1) % RESTORE_GAP
 }
 
 /// The outcome of an operation that is done: the reply to this request, at this revision.
@@ -58,8 +58,8 @@ pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcom
             answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
-        Reply::Refused(problem) => vec![Answer::Error(problem.to_string())],
-        // Its answers are lost, and nothing else of it can be checked.
+        Reply::Refused(error) => vec![Answer::Error(error.to_string())],
+        // A brief reply has no answers to check.
         Reply::Brief(_) => return Ok(Outcome::Unknown),
     };
     Ok(Outcome::Done { revision: Some(revision), answers })
@@ -68,7 +68,7 @@ pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcom
 fn answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<Answer> {
     Some(match (verb, outcome) {
         (Verb::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
-            Some(pair) => Answer::Value { value: pair.value.into(), marks: Some(marks(&pair.metadata)) },
+            Some(pair) => Answer::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) },
             None if found.more => Answer::Omitted,
             None => Answer::Missing,
         },
@@ -78,8 +78,10 @@ fn answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Op
         }
         (Verb::Count, store::OperationReply::Found(found)) => Answer::Count(found.count),
         (Verb::List { .. }, store::OperationReply::Found(found)) => {
-            let pairs =
-                found.pairs.items().map(|pair| (pair.key.into(), pair.value.into(), Some(marks(&pair.metadata))));
+            let pairs = found
+                .pairs
+                .items()
+                .map(|pair| (pair.key.into(), pair.value.into(), Some(convert_metadata(&pair.metadata))));
             Answer::List { pairs: pairs.collect(), more: found.more }
         }
         (Verb::Put { .. }, store::OperationReply::Written { .. }) => Answer::Written { modified: Some(revision) },
@@ -96,11 +98,11 @@ fn answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Op
 }
 
 fn modified(found: &Found<'_>) -> Option<u64> {
-    found.first().map(|pair| marks(&pair.metadata).modified)
+    found.first().map(|pair| convert_metadata(&pair.metadata).modified)
 }
 
-fn marks(marks: &store::Metadata) -> Marks {
-    Marks { created: changes(marks.created), modified: changes(marks.modified), version: marks.version }
+fn convert_metadata(metadata: &store::Metadata) -> Metadata {
+    Metadata { created: changes(metadata.created), modified: changes(metadata.modified), version: metadata.version }
 }
 
 #[cfg(test)]
@@ -109,7 +111,7 @@ mod tests {
     use crate::history::Data;
 
     #[test]
-    fn what_is_no_request_or_reply_is_an_error() {
+    fn invalid_request_or_reply_is_an_error() {
         assert_eq!(encode_request(&[]), Err(BadRequest::Empty));
         let append = Verb::Append { key: Data::from("k"), value: Data::from("v") };
         assert_eq!(encode_request(&[append]), Err(BadRequest::Malformed));

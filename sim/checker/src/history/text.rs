@@ -99,25 +99,25 @@ impl std::str::FromStr for History {
         let mut history = History::new();
         let mut ids = std::collections::BTreeMap::new();
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
-            let bad = |why: String| HistoryError { line: number, why };
-            let line: Line = serde_json::from_str(line).map_err(|error| bad(error.to_string()))?;
+            let invalid = |why: String| HistoryError { line: number, why };
+            let line: Line = serde_json::from_str(line).map_err(|error| invalid(error.to_string()))?;
             let (id, time, outcome) = match line {
                 Line::Initial { .. } if history.events > 0 => {
-                    return Err(bad("initial values must come before the first event".into()));
+                    return Err(invalid("initial values must come before the first event".into()));
                 }
                 Line::Initial { key, value } => {
                     history.initially(key, value);
                     continue;
                 }
                 Line::Invoke { request, id, .. } if request.is_empty() => {
-                    return Err(bad(format!("operation {id} asks for nothing")));
+                    return Err(invalid(format!("operation {id} asks for nothing")));
                 }
                 Line::Invoke { id, request, stale: true, .. } if request.iter().any(Verb::writes) => {
-                    return Err(bad(format!("operation {id} writes, so it cannot be stale")));
+                    return Err(invalid(format!("operation {id} writes, so it cannot be stale")));
                 }
                 Line::Invoke { id, process, time, request, stale } => {
                     if ids.insert(id, Some(history.begin(time, process, request, stale))).is_some() {
-                        return Err(bad(format!("operation {id} begins a second time")));
+                        return Err(invalid(format!("operation {id} begins a second time")));
                     }
                     continue;
                 }
@@ -125,8 +125,8 @@ impl std::str::FromStr for History {
                 Line::Fail { id, time } => (id, time, Outcome::NotDone),
                 Line::Info { id, time } => (id, time, Outcome::Unknown),
             };
-            let begun = ids.get_mut(&id).ok_or_else(|| bad(format!("operation {id} ends before it begins")))?;
-            let own = begun.take().ok_or_else(|| bad(format!("operation {id} ends a second time")))?;
+            let begun = ids.get_mut(&id).ok_or_else(|| invalid(format!("operation {id} ends before it begins")))?;
+            let own = begun.take().ok_or_else(|| invalid(format!("operation {id} ends a second time")))?;
             history.end(time, own, outcome);
         }
         Ok(history)
@@ -171,7 +171,7 @@ fn unhex(hex: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Marks, *};
+    use super::{super::Metadata, *};
 
     fn sample() -> History {
         let mut history = History::new();
@@ -185,13 +185,13 @@ mod tests {
         let several = history.invoke(11, 1, several);
         history.end(12, put, Outcome::Done { revision: Some(1), answers: vec![Answer::Written { modified: Some(1) }] });
         let lost = history.invoke(13, 0, vec![Verb::Delete { key: "k".into() }]);
-        let marks = Some(Marks { created: 1, modified: 1, version: 1 });
+        let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
         let value = || Data::from(&[0xff, 0][..]);
         let answers = vec![
-            Answer::Value { value: value(), marks },
+            Answer::Value { value: value(), metadata },
             Answer::NotSwapped { modified: Some(1) },
-            Answer::List { pairs: vec![("k".into(), value(), marks)], more: false },
-            Answer::List { pairs: vec![("k".into(), "".into(), marks)], more: false },
+            Answer::List { pairs: vec![("k".into(), value(), metadata)], more: false },
+            Answer::List { pairs: vec![("k".into(), "".into(), metadata)], more: false },
         ];
         history.end(14, several, Outcome::Done { revision: Some(1), answers });
         history.invoke_stale(15, 2, vec![Verb::Count]);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_is_named_with_its_number() {
+    fn parse_error_has_line_number() {
         let begin = r#"{"event":"invoke","id":0,"process":3,"time":1,"request":["count"]}"#;
         let end = r#"{"event":"info","id":0,"time":2}"#;
         for (text, line, why) in [

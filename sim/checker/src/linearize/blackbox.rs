@@ -4,14 +4,14 @@
 use super::{
     Layer,
     component::{self, Component},
-    search::{self, Found, Search},
+    search::{self, Search, SearchResult},
     zones,
 };
 use crate::history::History;
 
-/// The methods that may be used.
+/// The checking methods that are allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Means {
+pub enum Method {
     /// Zones if they apply, otherwise the search.
     Any,
     Zones,
@@ -20,7 +20,7 @@ pub enum Means {
 
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum OrderError {
     /// No order exists. Either these operations contradict each other, or no order can continue past the end of the
     /// last one.
     Illegal(Vec<usize>, Layer),
@@ -29,39 +29,44 @@ pub enum Failure {
 }
 
 /// Finds an order of operations that explains the observations. Also returns whether a search was needed.
-pub fn order(history: &History, means: Means, budget: u64) -> Result<(Vec<usize>, bool), Failure> {
-    let mut parts = component::divide(history).map_err(Failure::Undecided)?;
+pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usize>, bool), OrderError> {
+    let mut parts = component::divide(history).map_err(OrderError::Undecided)?;
     let mut searched = false;
     let mut undecided = None;
     let mut orders = Vec::with_capacity(parts.len());
     for part in &mut parts {
-        match order_part(part, means, budget, &mut searched) {
+        match order_part(part, method, budget, &mut searched) {
             Ok(order) => orders.push(order),
-            Err(Failure::Undecided(why)) => undecided = Some(why),
+            Err(OrderError::Undecided(why)) => undecided = Some(why),
             Err(illegal) => return Err(illegal),
         }
     }
     match undecided {
-        Some(why) => Err(Failure::Undecided(why)),
+        Some(why) => Err(OrderError::Undecided(why)),
         None => Ok((join(history, orders), searched)),
     }
 }
 
-fn order_part(part: &mut Component<'_>, means: Means, budget: u64, searched: &mut bool) -> Result<Vec<usize>, Failure> {
-    if means != Means::Search
+fn order_part(
+    part: &mut Component<'_>,
+    method: Method,
+    budget: u64,
+    searched: &mut bool,
+) -> Result<Vec<usize>, OrderError> {
+    if method != Method::Search
         && let Some(result) = zones::order(part)
     {
-        return result.map_err(|operations| Failure::Illegal(operations, Layer::Zones));
+        return result.map_err(|operations| OrderError::Illegal(operations, Layer::Zones));
     }
-    if means == Means::Zones {
-        return Err(Failure::Undecided("zones are for reads and writes of different values of one key".into()));
+    if method == Method::Zones {
+        return Err(OrderError::Undecided("zones are for reads and writes of different values of one key".into()));
     }
     *searched = true;
     match Search::run(part, budget.min(search::STEPS_MAX)) {
-        Found::Order(order) => Ok(order),
-        Found::Nothing(id) => Err(Failure::Illegal(vec![id], Layer::Search)),
-        Found::TooMuch => {
-            Err(Failure::Undecided(format!("a search through {} operations grew too large", part.ops.len())))
+        SearchResult::Order(order) => Ok(order),
+        SearchResult::Nothing(id) => Err(OrderError::Illegal(vec![id], Layer::Search)),
+        SearchResult::OverBudget => {
+            Err(OrderError::Undecided(format!("a search through {} operations grew too large", part.ops.len())))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Divides a history into independent parts and converts each to numbers.
+//! Divides a history into independent parts and interns the keys and values of each.
 //!
 //! Linearizability is local (Herlihy and Wing 1990): a history is linearizable if and only if the operations of each
 //! object are. Each key is an object of its own, unless an operation touches several keys: these are joined into one
@@ -9,16 +9,16 @@ use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
 /// The space for values in one reply of our store. Histories in which a reply may need more are not decided here.
-const REPLY_ROOM: usize = 2 << 20;
+const REPLY_BYTES_MAX: usize = 2 << 20;
 /// Stands for a missing key.
 pub const NONE: u32 = u32::MAX;
 
 /// The observation and the effect of a verb on one key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Act<'h> {
+pub enum Action<'h> {
     /// Observes nothing and changes nothing: a read without an answer.
     Nothing,
-    /// An answer that is never possible.
+    /// An impossible answer.
     Never,
     /// Observes this value.
     Is(u32),
@@ -39,7 +39,7 @@ pub enum Act<'h> {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Part<'h> {
     /// A verb on one key.
-    Key(u32, Act<'h>),
+    Key(u32, Action<'h>),
     /// Observes this number of keys.
     Count(u64),
     /// Observes exactly these keys within `from..to` with these values ([`NONE`]: any value), and whether `limit` cut
@@ -57,7 +57,7 @@ pub struct Op {
     pub deadline: u64,
     /// The range of its verbs in `parts`.
     pub parts: (u32, u32),
-    /// Whether it may change anything.
+    /// Whether it may modify the store.
     pub writes: bool,
     /// Operations of the same class differ only in their times.
     pub class: u32,
@@ -68,7 +68,7 @@ pub struct Op {
 }
 
 impl Op {
-    /// Whether it need not take effect.
+    /// Whether the outcome is unknown, so that the operation need not take effect.
     pub fn is_unknown(&self) -> bool {
         self.deadline == u64::MAX
     }
@@ -84,13 +84,13 @@ pub struct Component<'h> {
     /// The initial value of each key.
     pub initial: Vec<u32>,
     /// Whether there is a single key and each operation has a single verb.
-    pub is_cell: bool,
+    pub is_register: bool,
 }
 
 /// Divides a history. The error explains why the search cannot decide it.
 pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
     let operations = history.operations();
-    let counts = |operation: &Operation| match &operation.outcome {
+    let is_relevant = |operation: &Operation| match &operation.outcome {
         Outcome::Done { .. } => true,
         Outcome::Unknown => !operation.is_read(),
         Outcome::NotDone => false,
@@ -98,19 +98,19 @@ pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
     let mut keys = Keys::new(history);
     let mut of = Vec::with_capacity(operations.len());
     for operation in operations {
-        of.push(if counts(operation) { keys.of(operation)? } else { NONE });
+        of.push(if is_relevant(operation) { keys.of(operation)? } else { NONE });
     }
-    keys.check_room()?;
-    let whole = keys.groups();
-    if whole.len() == 1 {
+    keys.check_reply_size()?;
+    let key_groups = keys.groups();
+    if key_groups.len() == 1 {
         let ids: Vec<u32> = (0..of.len() as u32).filter(|id| of[*id as usize] != NONE).collect();
-        return Ok(vec![compile(history, &keys, &whole[0], &ids)]);
+        return Ok(vec![compile(history, &keys, &key_groups[0], &ids)]);
     }
-    let mut ids = vec![Vec::new(); whole.len()];
+    let mut ids = vec![Vec::new(); key_groups.len()];
     for (id, key) in of.into_iter().enumerate().filter(|(_, key)| *key != NONE) {
         ids[keys.group[key as usize] as usize].push(id as u32);
     }
-    let parts = whole.iter().zip(&ids).filter(|(_, ids)| !ids.is_empty());
+    let parts = key_groups.iter().zip(&ids).filter(|(_, ids)| !ids.is_empty());
     Ok(parts.map(|(group, ids)| compile(history, &keys, group, ids)).collect())
 }
 
@@ -118,12 +118,12 @@ pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
 struct Keys<'h> {
     names: Interner<'h>,
     /// A union-find forest: each key points towards the first one in its group.
-    joined: Vec<u32>,
+    parents: Vec<u32>,
     /// For each key, its group and its position there.
     group: Vec<u32>,
     position: Vec<u32>,
     prefixes: Vec<&'h Data>,
-    counted: bool,
+    has_count: bool,
     /// The size of the longest value written and of the longest key, and the maximum number of verbs in an operation.
     longest: (usize, usize),
     verbs: usize,
@@ -133,11 +133,11 @@ impl<'h> Keys<'h> {
     fn new(history: &'h History) -> Self {
         let mut keys = Self {
             names: Interner::default(),
-            joined: Vec::new(),
+            parents: Vec::new(),
             group: Vec::new(),
             position: Vec::new(),
             prefixes: Vec::new(),
-            counted: false,
+            has_count: false,
             longest: (0, 0),
             verbs: 0,
         };
@@ -150,8 +150,8 @@ impl<'h> Keys<'h> {
 
     fn key(&mut self, key: &'h Data) -> u32 {
         let number = self.names.intern(0, &key.0);
-        if number as usize == self.joined.len() {
-            self.joined.push(number);
+        if number as usize == self.parents.len() {
+            self.parents.push(number);
             self.longest.1 = self.longest.1.max(key.0.len());
         }
         number
@@ -168,7 +168,7 @@ impl<'h> Keys<'h> {
         let mut first = NONE;
         for verb in &operation.request {
             match verb {
-                Verb::Count => self.counted = true,
+                Verb::Count => self.has_count = true,
                 Verb::List { prefix, .. } => self.prefixes.push(prefix),
                 Verb::Put { value, .. } | Verb::Cas { value, .. } => self.longest.0 = self.longest.0.max(value.0.len()),
                 _ => {}
@@ -187,25 +187,30 @@ impl<'h> Keys<'h> {
     }
 
     /// Checks that no reply can have been truncated for lack of space, because truncation is not modelled here.
-    fn check_room(&self) -> Result<(), String> {
-        let pairs = if self.prefixes.is_empty() { 1 } else { self.joined.len() };
-        let most = self.longest.0.saturating_add(self.longest.1 + 32).saturating_mul(self.verbs).saturating_mul(pairs);
-        if most < REPLY_ROOM { Ok(()) } else { Err("a reply may have been cut short, because it did not fit".into()) }
+    fn check_reply_size(&self) -> Result<(), String> {
+        let pairs = if self.prefixes.is_empty() { 1 } else { self.parents.len() };
+        let reply_bytes =
+            self.longest.0.saturating_add(self.longest.1 + 32).saturating_mul(self.verbs).saturating_mul(pairs);
+        if reply_bytes < REPLY_BYTES_MAX {
+            Ok(())
+        } else {
+            Err("a reply may have been cut short, because it did not fit".into())
+        }
     }
 
     /// Returns the first key. If the history has none, adds one that no operation touches.
     fn first(&mut self) -> u32 {
-        if self.joined.is_empty() {
+        if self.parents.is_empty() {
             self.names.intern(0, b"");
-            self.joined.push(0);
+            self.parents.push(0);
         }
         0
     }
 
     fn root(&mut self, mut key: u32) -> u32 {
-        while self.joined[key as usize] != key {
-            self.joined[key as usize] = self.joined[self.joined[key as usize] as usize];
-            key = self.joined[key as usize];
+        while self.parents[key as usize] != key {
+            self.parents[key as usize] = self.parents[self.parents[key as usize] as usize];
+            key = self.parents[key as usize];
         }
         key
     }
@@ -213,13 +218,13 @@ impl<'h> Keys<'h> {
     fn join(&mut self, one: u32, two: u32) {
         let (one, two) = (self.root(one), self.root(two));
         let (low, high) = (one.min(two), one.max(two));
-        self.joined[high as usize] = low;
+        self.parents[high as usize] = low;
     }
 
     /// The groups of joined keys, each sorted by name.
     fn groups(&mut self) -> Vec<Vec<u32>> {
-        let count = self.joined.len() as u32;
-        if self.counted {
+        let count = self.parents.len() as u32;
+        if self.has_count {
             (1..count).for_each(|key| self.join(0, key));
         } else if !self.prefixes.is_empty() {
             let mut sorted: Vec<(&[u8], u32)> =
@@ -227,8 +232,8 @@ impl<'h> Keys<'h> {
             sorted.sort_unstable();
             for prefix in std::mem::take(&mut self.prefixes) {
                 let from = sorted.partition_point(|(name, _)| *name < &prefix.0[..]);
-                let alike = sorted[from..].iter().take_while(|(name, _)| name.starts_with(&prefix.0));
-                alike.for_each(|(_, key)| self.join(sorted[from].1, *key));
+                let matching = sorted[from..].iter().take_while(|(name, _)| name.starts_with(&prefix.0));
+                matching.for_each(|(_, key)| self.join(sorted[from].1, *key));
             }
         }
         let mut groups: Vec<Vec<u32>> = Vec::new();
@@ -260,7 +265,7 @@ impl<'h> Keys<'h> {
     }
 }
 
-/// Converts the operations `ids`, which only touch keys of `group`, to numbers.
+/// Converts the operations `ids`, which only touch keys of `group`, to their interned form.
 fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]) -> Component<'h> {
     let operations = history.operations();
     let mut values = Values::new(group.len());
@@ -273,11 +278,11 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
     }
     let mut compiler = Compiler { keys, values, parts: Vec::with_capacity(ids.len()), classes: Classes::default() };
     let mut ops = Vec::with_capacity(ids.len());
-    let mut is_cell = group.len() == 1;
+    let mut is_register = group.len() == 1;
     for &id in ids {
         let op = compiler.op(id as usize, &operations[id as usize]);
         let parts = &compiler.parts[op.parts.0 as usize..op.parts.1 as usize];
-        is_cell &= matches!(parts, [Part::Key(..)]);
+        is_register &= matches!(parts, [Part::Key(..)]);
         ops.push(op);
     }
     let initial = |(position, key): (u32, &u32)| {
@@ -288,7 +293,7 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
         }
     };
     let initial = (0..).zip(group).map(initial).collect();
-    Component { ops, parts: compiler.parts, values: compiler.values, initial, is_cell }
+    Component { ops, parts: compiler.parts, values: compiler.values, initial, is_register }
 }
 
 /// Collects the values that an operation observed or may observe. Returns whether it appends.
@@ -333,7 +338,7 @@ impl<'h> Compiler<'_, 'h> {
             _ => None,
         };
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
-            self.parts.push(Part::Key(0, Act::Never));
+            self.parts.push(Part::Key(0, Action::Never));
         } else {
             let alone = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
@@ -343,11 +348,11 @@ impl<'h> Compiler<'_, 'h> {
         }
         let parts = &self.parts[from..];
         let (blind, resets) = match parts {
-            [Part::Key(key, Act::Put(_))] => (*key, *key),
-            [Part::Key(key, Act::Append(_))] => (*key, NONE),
+            [Part::Key(key, Action::Put(_))] => (*key, *key),
+            [Part::Key(key, Action::Append(_))] => (*key, NONE),
             _ => (NONE, NONE),
         };
-        let writes = operation.request.iter().any(Verb::writes) && !parts.iter().all(sees_only);
+        let writes = operation.request.iter().any(Verb::writes) && !parts.iter().all(is_read_only);
         Op {
             id,
             earliest: operation.earliest(),
@@ -367,57 +372,57 @@ impl<'h> Compiler<'_, 'h> {
         let Some(key) = verb.key().map(|key| self.keys.index_of(key).expect("every key of a history is known")) else {
             return match answer {
                 Answer::Count(count) => Part::Count(*count),
-                Answer::Unrecorded => Part::Key(0, Act::Nothing),
-                _ => Part::Key(0, Act::Never),
+                Answer::Unrecorded => Part::Key(0, Action::Nothing),
+                _ => Part::Key(0, Action::Never),
             };
         };
         let missing = Values::missing(key);
         let values = &mut self.values;
-        let act = match (verb, answer) {
-            (Verb::Get { .. } | Verb::Exists { .. }, Answer::Unrecorded) => Act::Nothing,
-            (Verb::Get { .. }, Answer::Value { value, .. }) => Act::Is(values.number(key, &value.0)),
-            (Verb::Get { .. }, Answer::Missing) => Act::Is(missing),
-            (Verb::Exists { .. }, Answer::Exists { there: true, .. }) => Act::IsNot(missing),
-            (Verb::Exists { .. }, Answer::Exists { there: false, .. }) => Act::Is(missing),
+        let action = match (verb, answer) {
+            (Verb::Get { .. } | Verb::Exists { .. }, Answer::Unrecorded) => Action::Nothing,
+            (Verb::Get { .. }, Answer::Value { value, .. }) => Action::Is(values.number(key, &value.0)),
+            (Verb::Get { .. }, Answer::Missing) => Action::Is(missing),
+            (Verb::Exists { .. }, Answer::Exists { there: true, .. }) => Action::IsNot(missing),
+            (Verb::Exists { .. }, Answer::Exists { there: false, .. }) => Action::Is(missing),
             (Verb::Put { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => {
-                Act::Put(values.number(key, &value.0))
+                Action::Put(values.number(key, &value.0))
             }
-            (Verb::Append { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => Act::Append(&value.0),
-            (Verb::Delete { .. }, Answer::Unrecorded) => Act::Put(missing),
-            (Verb::Delete { .. }, Answer::Deleted { found: true }) => Act::Remove,
-            (Verb::Delete { .. }, Answer::Deleted { found: false }) => Act::Is(missing),
+            (Verb::Append { value, .. }, Answer::Unrecorded | Answer::Written { .. }) => Action::Append(&value.0),
+            (Verb::Delete { .. }, Answer::Unrecorded) => Action::Put(missing),
+            (Verb::Delete { .. }, Answer::Deleted { found: true }) => Action::Remove,
+            (Verb::Delete { .. }, Answer::Deleted { found: false }) => Action::Is(missing),
             (Verb::Cas { expected, value, .. }, answer) => {
                 let expected = expected.as_ref().map_or(missing, |expected| values.number(key, &expected.0));
                 let value = values.number(key, &value.0);
                 match answer {
-                    Answer::Swapped { .. } => Act::Swap(expected, value),
-                    Answer::NotSwapped { .. } => Act::IsNot(expected),
+                    Answer::Swapped { .. } => Action::Swap(expected, value),
+                    Answer::NotSwapped { .. } => Action::IsNot(expected),
                     // An optional operation can be left out where it would change nothing, so it always counts as a
                     // swap.
-                    Answer::Unrecorded if optional => Act::Swap(expected, value),
-                    Answer::Unrecorded => Act::MaybeSwap(expected, value),
-                    _ => Act::Never,
+                    Answer::Unrecorded if optional => Action::Swap(expected, value),
+                    Answer::Unrecorded => Action::MaybeSwap(expected, value),
+                    _ => Action::Never,
                 }
             }
-            _ => Act::Never,
+            _ => Action::Never,
         };
-        Part::Key(key, act)
+        Part::Key(key, action)
     }
 
     fn list(&mut self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, answer: &'h Answer) -> Part<'h> {
         let Answer::List { pairs, more } = answer else {
-            return Part::Key(0, if *answer == Answer::Unrecorded { Act::Nothing } else { Act::Never });
+            return Part::Key(0, if *answer == Answer::Unrecorded { Action::Nothing } else { Action::Never });
         };
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];
         let names = self.keys.names.entries();
-        let is_asked_for = |name: &[u8]| name.starts_with(&prefix.0) && *name >= from.0[..];
-        let inside = (0..names.len()).filter(|key| self.keys.group[*key] == group && is_asked_for(names[*key].1));
+        let is_in_range = |name: &[u8]| name.starts_with(&prefix.0) && *name >= from.0[..];
+        let inside = (0..names.len()).filter(|key| self.keys.group[*key] == group && is_in_range(names[*key].1));
         let positions = inside.map(|key| self.keys.position[key]);
         let (from, to) = positions.fold((NONE, 0), |(from, to), position| (from.min(position), to.max(position + 1)));
         let mut listed = Vec::with_capacity(pairs.len());
         for (key, value, _) in pairs {
             let Some(position) = self.keys.index_of(key).filter(|position| (from..to).contains(position)) else {
-                return Part::Key(0, Act::Never);
+                return Part::Key(0, Action::Never);
             };
             listed.push((position, if keys_only { NONE } else { self.values.number(position, &value.0) }));
         }
@@ -425,11 +430,14 @@ impl<'h> Compiler<'_, 'h> {
     }
 }
 
-fn sees_only(part: &Part<'_>) -> bool {
-    !matches!(part, Part::Key(_, Act::Put(_) | Act::Append(_) | Act::Swap(..) | Act::MaybeSwap(..) | Act::Remove))
+fn is_read_only(part: &Part<'_>) -> bool {
+    !matches!(
+        part,
+        Part::Key(_, Action::Put(_) | Action::Append(_) | Action::Swap(..) | Action::MaybeSwap(..) | Action::Remove)
+    )
 }
 
-/// Assigns the same number to operations that do the same.
+/// Assigns the same class to equivalent operations.
 #[derive(Default)]
 struct Classes<'h> {
     /// A hash table for single puts and swaps, the most frequent operations: (value observed, value written, class).
@@ -442,8 +450,8 @@ struct Classes<'h> {
 impl<'h> Classes<'h> {
     fn of(&mut self, parts: &[Part<'h>]) -> u32 {
         let (seen, written) = match parts {
-            [Part::Key(_, Act::Put(value))] => (NONE, *value),
-            [Part::Key(_, Act::Swap(seen, value))] => (*seen, *value),
+            [Part::Key(_, Action::Put(value))] => (NONE, *value),
+            [Part::Key(_, Action::Swap(seen, value))] => (*seen, *value),
             _ => {
                 if let Some(class) = self.other.get(parts) {
                     return *class;

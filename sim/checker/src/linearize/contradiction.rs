@@ -11,7 +11,7 @@
 
 use super::{
     Illegal, Layer,
-    blackbox::{self, Failure, Means},
+    blackbox::{self, Method, OrderError},
     naive,
     unseen::leave_out_unseen,
 };
@@ -25,39 +25,39 @@ const WORK_MAX: usize = 1_000_000;
 const STATES_MAX: usize = 20_000;
 
 /// Finds a small set of operations that contradict each other. `blamed` is the point where the search failed.
-pub fn small(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
+pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     let deadline = blamed.iter().map(|id| history.operations()[*id].deadline()).max().unwrap_or(u64::MAX);
-    let mut early = Parts::new(history);
+    let mut early = Reduction::new(history);
     early.attempt(|state| {
         let late = |id: &usize| history.operations()[*id].earliest() > deadline;
-        (0..state.len()).filter(late).for_each(|id| state[id] = Use::Out)
+        (0..state.len()).filter(late).for_each(|id| state[id] = Inclusion::Out)
     });
     // Operations that end after the point of failure contribute little.
     early.attempt(|state| weaken(history, state, |operation| operation.deadline() > deadline));
-    let mut least: Option<Parts<'_>> = None;
-    for order in [Order::Early, Order::Late, Order::Reads, Order::Writes] {
-        let mut parts = Parts { history, state: early.state.clone(), work: early.work };
-        parts.reduce(order);
-        early.work = parts.work;
-        if least.as_ref().is_none_or(|least| parts.weight() < least.weight()) {
-            least = Some(parts);
+    let mut smallest: Option<Reduction<'_>> = None;
+    for order in [RemovalOrder::Early, RemovalOrder::Late, RemovalOrder::Reads, RemovalOrder::Writes] {
+        let mut reduction = Reduction { history, state: early.state.clone(), work: early.work };
+        reduction.reduce(order);
+        early.work = reduction.work;
+        if smallest.as_ref().is_none_or(|smallest| reduction.weight() < smallest.weight()) {
+            smallest = Some(reduction);
         }
     }
-    least.unwrap_or(early).finish(layer)
+    smallest.unwrap_or(early).finish(layer)
 }
 
 /// The order in which operations are removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Order {
+enum RemovalOrder {
     Early,
     Late,
     Reads,
     Writes,
 }
 
-/// The remaining information about an operation.
+/// How much of an operation the reduced history keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Use {
+pub(super) enum Inclusion {
     /// The complete operation.
     Whole,
     /// It may have taken effect at any time after its beginning.
@@ -66,53 +66,54 @@ pub(super) enum Use {
     Out,
 }
 
-fn weaker(operation: &Operation) -> Use {
+fn weaker(operation: &Operation) -> Inclusion {
     match &operation.outcome {
         Outcome::Done { answers, .. }
             if answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded) =>
         {
-            Use::Unknown
+            Inclusion::Unknown
         }
-        _ => Use::Out,
+        _ => Inclusion::Out,
     }
 }
 
-fn weaken(history: &History, state: &mut [Use], which: impl Fn(&Operation) -> bool) {
+fn weaken(history: &History, state: &mut [Inclusion], which: impl Fn(&Operation) -> bool) {
     for (state, operation) in state.iter_mut().zip(history.operations()) {
-        if *state == Use::Whole && which(operation) {
+        if *state == Inclusion::Whole && which(operation) {
             *state = weaker(operation);
         }
     }
 }
 
-struct Parts<'h> {
+struct Reduction<'h> {
     history: &'h History,
-    state: Vec<Use>,
+    state: Vec<Inclusion>,
     work: usize,
 }
 
-impl<'h> Parts<'h> {
+impl<'h> Reduction<'h> {
     fn new(history: &'h History) -> Self {
         let state = |operation: &Operation| match operation.outcome {
-            Outcome::Done { .. } => Use::Whole,
-            Outcome::Unknown if !operation.is_read() => Use::Unknown,
-            Outcome::Unknown | Outcome::NotDone => Use::Out,
+            Outcome::Done { .. } => Inclusion::Whole,
+            Outcome::Unknown if !operation.is_read() => Inclusion::Unknown,
+            Outcome::Unknown | Outcome::NotDone => Inclusion::Out,
         };
         Self { history, state: history.operations().iter().map(state).collect(), work: 0 }
     }
 
     /// Removes as much as possible, first in large groups, then one by one.
-    fn reduce(&mut self, order: Order) {
+    fn reduce(&mut self, order: RemovalOrder) {
         let history = self.history;
         let mut size = self.state.len().next_power_of_two();
         while size > 0 && self.work < WORK_MAX {
-            let mut whole: Vec<usize> = (0..self.state.len()).filter(|id| self.state[*id] == Use::Whole).collect();
-            let writes = |id: &usize| weaker(&history.operations()[*id]) == Use::Unknown;
+            let mut whole: Vec<usize> =
+                (0..self.state.len()).filter(|id| self.state[*id] == Inclusion::Whole).collect();
+            let writes = |id: &usize| weaker(&history.operations()[*id]) == Inclusion::Unknown;
             match order {
-                Order::Early => {}
-                Order::Late => whole.reverse(),
-                Order::Reads => whole.sort_by_key(writes),
-                Order::Writes => whole.sort_by_key(|id| !writes(id)),
+                RemovalOrder::Early => {}
+                RemovalOrder::Late => whole.reverse(),
+                RemovalOrder::Reads => whole.sort_by_key(writes),
+                RemovalOrder::Writes => whole.sort_by_key(|id| !writes(id)),
             }
             for chunk in whole.chunks(size) {
                 if self.work < WORK_MAX {
@@ -125,36 +126,36 @@ impl<'h> Parts<'h> {
 
     /// The size of the contradiction: first the number of operations, then the number of those with a known outcome.
     fn weight(&self) -> (usize, usize) {
-        let count = |which: Use| self.state.iter().filter(|state| **state == which).count();
-        (count(Use::Whole) + count(Use::Unknown), count(Use::Whole))
+        let count = |which: Inclusion| self.state.iter().filter(|state| **state == which).count();
+        (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))
     }
 
     /// Keeps a change if the remaining operations still contradict each other.
-    fn attempt(&mut self, change: impl FnOnce(&mut [Use])) {
+    fn attempt(&mut self, change: impl FnOnce(&mut [Inclusion])) {
         let mut state = self.state.clone();
         change(&mut state);
         leave_out_unseen(self.history, &mut state);
-        self.work += state.iter().filter(|state| **state != Use::Out).count() + state.len() / 8;
+        self.work += state.iter().filter(|state| **state != Inclusion::Out).count() + state.len() / 8;
         if state != self.state && is_illegal(&self.build(&state).0) {
             self.state = state;
         }
     }
 
-    fn build(&self, state: &[Use]) -> (History, Vec<usize>) {
-        let left: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Use::Out).collect();
-        let unknown = |id: &usize| state[*id] == Use::Unknown;
+    fn build(&self, state: &[Inclusion]) -> (History, Vec<usize>) {
+        let left: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
+        let unknown = |id: &usize| state[*id] == Inclusion::Unknown;
         (self.history.weakened(&left, &left.iter().map(unknown).collect::<Vec<_>>()), left)
     }
 
     fn finish(self, layer: Layer) -> Illegal {
-        let (small, operations) = self.build(&self.state);
-        let unknown = self.state.iter().filter(|state| **state == Use::Unknown).count();
-        let confirmed = match naive::order_within(&small, STATES_MAX) {
-            Err(naive::Failure::Illegal(_)) => "no order of these operations explains their answers",
-            Err(naive::Failure::Undecided(_)) => {
+        let (shrunk, operations) = self.build(&self.state);
+        let unknown = self.state.iter().filter(|state| **state == Inclusion::Unknown).count();
+        let confirmed = match naive::order_within(&shrunk, STATES_MAX) {
+            Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their answers",
+            Err(naive::OrderError::Undecided(_)) => {
                 "no order of these operations explains their answers, according to the search alone"
             }
-            Ok(order) => panic!("a search found no order, yet there is {order:?} of\n{small}"),
+            Ok(order) => panic!("a search found no order, yet there is {order:?} of\n{shrunk}"),
         };
         let more = match unknown {
             0 => String::new(),
@@ -165,5 +166,5 @@ impl<'h> Parts<'h> {
 }
 
 fn is_illegal(history: &History) -> bool {
-    matches!(blackbox::order(history, Means::Any, STEPS_MAX), Err(Failure::Illegal(..)))
+    matches!(blackbox::order(history, Method::Any, STEPS_MAX), Err(OrderError::Illegal(..)))
 }

@@ -1,7 +1,7 @@
 //! Counts which values are still needed by observers, and which can still be written.
 
 use super::{
-    component::{Act, Component, NONE, Part},
+    component::{Action, Component, NONE, Part},
     values::Values,
 };
 
@@ -19,15 +19,15 @@ pub struct Demand {
     /// The latest event at which an operation that must observe it begins.
     pub latest: Vec<u64>,
     /// For each key: operations that can produce any value.
-    wild: Vec<u32>,
+    wildcards: Vec<u32>,
     /// For each operation: where its observed values begin in `values`, then its written values, then its keys in
-    /// `wild`.
+    /// `wildcards`.
     ranges: Vec<[u32; 3]>,
     values: Vec<u32>,
     /// Sorted by value and deadline: operations that must observe it and certainly take effect, with the event of their
     /// beginning.
     lists: Vec<(u32, u64, u32)>,
-    cell: bool,
+    is_register: bool,
     appends: bool,
 }
 
@@ -40,11 +40,11 @@ impl Demand {
             soft: vec![0; count],
             supply: vec![0; count],
             latest: vec![0; count],
-            wild: vec![0; component.initial.len()],
+            wildcards: vec![0; component.initial.len()],
             ranges: Vec::with_capacity(component.ops.len() + 1),
             values: Vec::with_capacity(component.ops.len() * 2),
             lists: Vec::new(),
-            cell: component.is_cell,
+            is_register: component.is_register,
             appends: component.values.appends(),
         };
         let mut touched = Vec::new();
@@ -52,7 +52,7 @@ impl Demand {
             touched.clear();
             let parts = &component.parts[op.parts.0 as usize..op.parts.1 as usize];
             let begin = demand.values.len();
-            parts.iter().for_each(|part| demand.sees(part, &mut touched));
+            parts.iter().for_each(|part| demand.add_reads(part, &mut touched));
             let middle = demand.values.len();
             parts.iter().for_each(|part| demand.writes(part, &component.values));
             let end = demand.values.len();
@@ -75,17 +75,19 @@ impl Demand {
     }
 
     /// Adds the values that a verb must observe, except those written earlier by the same operation.
-    fn sees(&mut self, part: &Part<'_>, touched: &mut Vec<u32>) {
+    fn add_reads(&mut self, part: &Part<'_>, touched: &mut Vec<u32>) {
         match part {
-            Part::Key(key, act) => {
+            Part::Key(key, action) => {
                 if touched.contains(key) {
                     return;
                 }
-                match act {
-                    Act::Is(value) | Act::Swap(value, _) | Act::MaybeSwap(value, _) => self.values.push(*value),
+                match action {
+                    Action::Is(value) | Action::Swap(value, _) | Action::MaybeSwap(value, _) => {
+                        self.values.push(*value)
+                    }
                     _ => {}
                 }
-                if !matches!(act, Act::Nothing | Act::Is(_) | Act::IsNot(_)) {
+                if !matches!(action, Action::Nothing | Action::Is(_) | Action::IsNot(_)) {
                     touched.push(*key);
                 }
             }
@@ -98,14 +100,14 @@ impl Demand {
     }
 
     fn writes(&mut self, part: &Part<'_>, values: &Values<'_>) {
-        let Part::Key(key, act) = part else { return };
-        let value = match act {
-            Act::Put(value) | Act::Swap(_, value) | Act::MaybeSwap(_, value) => *value,
-            Act::Remove => Values::missing(*key),
+        let Part::Key(key, action) = part else { return };
+        let value = match action {
+            Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => *value,
+            Action::Remove => Values::missing(*key),
             _ => return,
         };
         self.values.push(value);
-        if self.appends && !self.is_wild(value, values) {
+        if self.appends && !self.is_wildcard(value, values) {
             let (key, from, to) = values.reach(value);
             let reached = &values.whole(key)[from as usize..to as usize];
             self.values.extend(reached.iter().filter(|reached| **reached != value));
@@ -113,23 +115,23 @@ impl Demand {
     }
 
     /// Only with appends: whether many values can be produced from this one.
-    fn is_wild(&self, value: u32, values: &Values<'_>) -> bool {
+    fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
         let (_, from, to) = values.reach(value);
         to - from > REACH_MAX || value == Values::missing(values.reach(value).0)
     }
 
     fn writes_any(&mut self, part: &Part<'_>, values: &Values<'_>) {
-        let Part::Key(key, act) = part else { return };
-        let wild = match act {
-            Act::Put(value) | Act::Swap(_, value) | Act::MaybeSwap(_, value) => {
-                self.appends && self.is_wild(*value, values)
+        let Part::Key(key, action) = part else { return };
+        let wildcards = match action {
+            Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => {
+                self.appends && self.is_wildcard(*value, values)
             }
-            Act::Remove => self.appends,
+            Action::Remove => self.appends,
             // A value written by the same operation may be appended to.
-            Act::Append(_) => !self.cell,
+            Action::Append(_) => !self.is_register,
             _ => false,
         };
-        if wild {
+        if wildcards {
             self.values.push(*key);
         }
     }
@@ -147,7 +149,7 @@ impl Demand {
             }
         }
         (middle..end).for_each(|position| step(&mut self.supply[self.values[position as usize] as usize]));
-        (end..next).for_each(|position| step(&mut self.wild[self.values[position as usize] as usize]));
+        (end..next).for_each(|position| step(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
     /// An operation that certainly takes effect may have done so silently, so it no longer needs to observe a value.
@@ -170,17 +172,17 @@ impl Demand {
     pub fn producible(&self, op: usize, state: u32, component: &Component<'_>) -> Option<u32> {
         let [begin, middle, _] = self.ranges[op];
         let first = self.values[begin as usize..middle as usize].first().copied();
-        first.filter(|value| component.is_cell && !self.appends && *value != state)
+        first.filter(|value| component.is_register && !self.appends && *value != state)
     }
 
     /// Whether an operation must observe this value, but no operation can write it any more.
-    pub fn is_hopeless(&self, values: &Values<'_>, value: u32) -> bool {
+    pub fn is_unsatisfiable(&self, values: &Values<'_>, value: u32) -> bool {
         let demanded = self.hard.get(value as usize).is_some_and(|hard| *hard > 0);
-        demanded && !self.appends && self.supply[value as usize] == 0 && self.wild[self.key(values, value)] == 0
+        demanded && !self.appends && self.supply[value as usize] == 0 && self.wildcards[self.key(values, value)] == 0
     }
 
     fn key(&self, values: &Values<'_>, value: u32) -> usize {
-        if self.cell { 0 } else { values.key(value) as usize }
+        if self.is_register { 0 } else { values.key(value) as usize }
     }
 
     /// Whether replacing one value by another leaves an operation without the value that it must observe.
@@ -189,10 +191,10 @@ impl Demand {
             self.hard.get(value as usize).is_some_and(|hard| *hard > 0) && self.supply[value as usize] == 0
         };
         if !self.appends {
-            return lost(old) && self.wild[self.key(values, old)] == 0;
+            return lost(old) && self.wildcards[self.key(values, old)] == 0;
         }
         let (key, from, to) = values.reach(old);
-        if self.wild[key as usize] > 0 {
+        if self.wildcards[key as usize] > 0 {
             return false;
         }
         let (_, kept_from, kept_to) = values.reach(new);
@@ -201,7 +203,7 @@ impl Demand {
     }
 
     /// The earliest deadline, from `now` on, of an operation that must observe a value.
-    pub fn soonest(&self, value: usize, now: u64, is_taken: impl Fn(usize) -> bool) -> u64 {
+    pub fn earliest_deadline(&self, value: usize, now: u64, is_taken: impl Fn(usize) -> bool) -> u64 {
         let first = self.lists.partition_point(|entry| (entry.0, entry.1) < (value as u32, now));
         let here = self.lists[first..].iter().take_while(|entry| entry.0 == value as u32);
         here.take(8).find(|entry| !is_taken(entry.2 as usize)).map_or(u64::MAX, |entry| entry.1)

@@ -2,34 +2,34 @@
 //! ones, and the same ones falsified. Runs 20,000 histories, or the number in `IOS_HISTORIES`.
 
 use super::{
-    blackbox::{self, Failure, Means},
-    tests::{Draw, MUTATIONS, Sample, list, without_revisions},
+    blackbox::{self, Method, OrderError},
+    tests::{MUTATIONS, Random, Sample, list, without_revisions},
     *,
 };
 use crate::history::Data;
 
 /// Generates the request with a given number.
-type Ask = fn(&mut Draw, usize) -> Vec<Verb>;
+type RequestGenerator = fn(&mut Random, usize) -> Vec<Verb>;
 
 /// The models, each with a generator of requests.
-const MODELS: [(&str, Ask); 6] = [
+const MODELS: [(&str, RequestGenerator); 6] = [
     ("register, few values", register),
-    ("register, different values", different),
+    ("register, different values", unique_writes),
     ("kv", kv),
     ("kv with appends", appends),
     ("transactions", transaction),
     ("locks", lock),
 ];
 
-fn key(draw: &mut Draw, keys: usize) -> Data {
+fn key(draw: &mut Random, keys: usize) -> Data {
     Data::from(["a", "b", "c"][draw.below(keys)])
 }
 
-fn small(draw: &mut Draw) -> Data {
+fn small(draw: &mut Random) -> Data {
     Data::from(["0", "1", "2"][draw.below(3)])
 }
 
-fn register(draw: &mut Draw, _: usize) -> Vec<Verb> {
+fn register(draw: &mut Random, _: usize) -> Vec<Verb> {
     let key = Data::from("r");
     vec![match draw.below(3) {
         0 => Verb::Get { key },
@@ -38,7 +38,7 @@ fn register(draw: &mut Draw, _: usize) -> Vec<Verb> {
     }]
 }
 
-fn different(draw: &mut Draw, number: usize) -> Vec<Verb> {
+fn unique_writes(draw: &mut Random, number: usize) -> Vec<Verb> {
     let key = key(draw, 2);
     vec![match draw.percent(50) {
         true => Verb::Get { key },
@@ -46,7 +46,7 @@ fn different(draw: &mut Draw, number: usize) -> Vec<Verb> {
     }]
 }
 
-fn kv(draw: &mut Draw, number: usize) -> Vec<Verb> {
+fn kv(draw: &mut Random, number: usize) -> Vec<Verb> {
     let key = key(draw, 3);
     vec![match draw.below(10) {
         0..3 => {
@@ -61,7 +61,7 @@ fn kv(draw: &mut Draw, number: usize) -> Vec<Verb> {
     }]
 }
 
-fn appends(draw: &mut Draw, number: usize) -> Vec<Verb> {
+fn appends(draw: &mut Random, number: usize) -> Vec<Verb> {
     let key = key(draw, 2);
     let value = if draw.percent(40) { small(draw) } else { Data::from(&*format!("{number}.")) };
     vec![match draw.below(8) {
@@ -73,12 +73,12 @@ fn appends(draw: &mut Draw, number: usize) -> Vec<Verb> {
     }]
 }
 
-fn transaction(draw: &mut Draw, number: usize) -> Vec<Verb> {
+fn transaction(draw: &mut Random, number: usize) -> Vec<Verb> {
     let of = if draw.percent(20) { appends } else { kv };
     (0..1 + draw.below(3)).flat_map(|position| of(draw, number * 4 + position)).collect()
 }
 
-fn lock(draw: &mut Draw, _: usize) -> Vec<Verb> {
+fn lock(draw: &mut Random, _: usize) -> Vec<Verb> {
     let key = key(draw, 2);
     vec![match draw.percent(50) {
         true => Verb::Cas { key, expected: None, value: "held".into() },
@@ -106,7 +106,7 @@ fn every_layer_agrees_with_the_naive_one() {
     for seed in 0..count {
         let model = seed as usize % MODELS.len();
         let mut sample = Sample::of(seed, 3 + (seed / 6) as usize % 9, MODELS[model].1);
-        let mut draw = Draw::new(!seed);
+        let mut draw = Random::new(!seed);
         let falsified = draw.percent(60);
         if falsified {
             let mutation = MUTATIONS[draw.below(MUTATIONS.len())];
@@ -126,25 +126,25 @@ fn every_layer_agrees_with_the_naive_one() {
 fn compare(history: &History, executed: &[usize], falsified: bool, tally: &mut Tally) {
     let legal = match naive::order(history) {
         Ok(_) => true,
-        Err(naive::Failure::Illegal(_)) => false,
-        Err(naive::Failure::Undecided(_)) => {
+        Err(naive::OrderError::Illegal(_)) => false,
+        Err(naive::OrderError::Undecided(_)) => {
             tally.undecided += 1;
             return;
         }
     };
     assert!(legal || falsified, "an atomic object did this\n{history}");
-    for means in [Means::Search, Means::Zones, Means::Any] {
-        match blackbox::order(history, means, u64::MAX) {
+    for method in [Method::Search, Method::Zones, Method::Any] {
+        match blackbox::order(history, method, u64::MAX) {
             Ok((order, _)) => {
-                assert!(legal, "{means:?} gave {order:?}\n{history}");
+                assert!(legal, "{method:?} gave {order:?}\n{history}");
                 let replayed = certify(history, &order);
-                assert_eq!(replayed, Ok(()), "{means:?} gave {order:?}\n{history}");
+                assert_eq!(replayed, Ok(()), "{method:?} gave {order:?}\n{history}");
             }
-            Err(Failure::Illegal(operations, _)) => assert!(!legal, "{means:?} blames {operations:?}\n{history}"),
-            Err(Failure::Undecided(_)) if means == Means::Zones => continue,
-            Err(Failure::Undecided(why)) => panic!("{means:?}: {why}\n{history}"),
+            Err(OrderError::Illegal(operations, _)) => assert!(!legal, "{method:?} blames {operations:?}\n{history}"),
+            Err(OrderError::Undecided(_)) if method == Method::Zones => continue,
+            Err(OrderError::Undecided(why)) => panic!("{method:?}: {why}\n{history}"),
         }
-        tally.zones += u32::from(means == Means::Zones);
+        tally.zones += u32::from(method == Method::Zones);
     }
     assert_eq!(check(history).is_ok(), legal, "{history}");
     assert_eq!(check_with_witness(history, executed).is_ok(), legal, "{history}");
@@ -155,28 +155,28 @@ fn compare(history: &History, executed: &[usize], falsified: bool, tally: &mut T
 /// Checks that left out writes make no difference: a history with some unknown outcomes gets the same verdict without
 /// the writes that nobody can observe.
 #[test]
-fn writes_that_nobody_can_use_make_no_difference() {
-    use super::{contradiction::Use, unseen::leave_out_unseen};
+fn removing_unobservable_writes_keeps_the_verdict() {
+    use super::{contradiction::Inclusion, unseen::leave_out_unseen};
     let (mut left_out, mut illegal) = (0, 0);
     for seed in 0..12_000 {
-        let (_, ask) = MODELS[seed as usize % MODELS.len()];
-        let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, ask);
-        let mut draw = Draw::new(!seed);
+        let (_, generator) = MODELS[seed as usize % MODELS.len()];
+        let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, generator);
+        let mut draw = Random::new(!seed);
         let _ = MUTATIONS[draw.below(MUTATIONS.len())].apply(&mut sample, &mut draw);
         let (history, _) = without_revisions(&sample).history();
         let share = draw.below(80);
         let state = |operation: &Operation| match &operation.outcome {
-            Outcome::NotDone => Use::Out,
-            Outcome::Done { .. } if !draw.percent(share) => Use::Whole,
-            _ if operation.is_read() => Use::Out,
-            _ => Use::Unknown,
+            Outcome::NotDone => Inclusion::Out,
+            Outcome::Done { .. } if !draw.percent(share) => Inclusion::Whole,
+            _ if operation.is_read() => Inclusion::Out,
+            _ => Inclusion::Unknown,
         };
-        let whole: Vec<Use> = history.operations().iter().map(state).collect();
+        let whole: Vec<Inclusion> = history.operations().iter().map(state).collect();
         let mut less = whole.clone();
         leave_out_unseen(&history, &mut less);
-        let is_legal = |state: &[Use]| {
-            let kept: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Use::Out).collect();
-            let unknown: Vec<bool> = kept.iter().map(|id| state[*id] == Use::Unknown).collect();
+        let is_legal = |state: &[Inclusion]| {
+            let kept: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
+            let unknown: Vec<bool> = kept.iter().map(|id| state[*id] == Inclusion::Unknown).collect();
             naive::order(&history.weakened(&kept, &unknown)).is_ok()
         };
         let legal = is_legal(&whole);

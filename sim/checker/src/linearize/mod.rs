@@ -146,7 +146,7 @@ pub fn check(history: &History) -> Verdict {
 /// Reduces a contradiction found by [`decide`] to a few operations and confirms it.
 pub fn narrow(history: &History, illegal: Illegal) -> Illegal {
     match illegal.layer {
-        Layer::Zones | Layer::Search => contradiction::small(history, &illegal.operations, illegal.layer),
+        Layer::Zones | Layer::Search => contradiction::shrink(history, &illegal.operations, illegal.layer),
         Layer::Witness | Layer::Revision | Layer::Naive => illegal,
     }
 }
@@ -155,10 +155,10 @@ pub fn narrow(history: &History, illegal: Illegal) -> Illegal {
 pub fn decide(history: &History) -> Verdict {
     let undecided = match revision::order(history) {
         Ok(order) => return certified(history, Layer::Revision, order),
-        Err(revision::Failure::Illegal(illegal)) => return Verdict::Illegal(illegal),
-        Err(revision::Failure::Undecided(why)) => why,
+        Err(revision::OrderError::Illegal(illegal)) => return Verdict::Illegal(illegal),
+        Err(revision::OrderError::Undecided(why)) => why,
     };
-    match blackbox::order(history, blackbox::Means::Any, u64::MAX) {
+    match blackbox::order(history, blackbox::Method::Any, u64::MAX) {
         Ok((order, searched)) => {
             let layer = if searched { Layer::Search } else { Layer::Zones };
             match certify(history, &order) {
@@ -170,11 +170,11 @@ pub fn decide(history: &History) -> Verdict {
                 }
             }
         }
-        Err(blackbox::Failure::Illegal(operations, layer)) => {
+        Err(blackbox::OrderError::Illegal(operations, layer)) => {
             let why = "no order gets past the end of the last of these".into();
             Verdict::Illegal(Illegal { operations, why, layer })
         }
-        Err(blackbox::Failure::Undecided(why)) => Verdict::Unknown { why: format!("{undecided}; {why}") },
+        Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why: format!("{undecided}; {why}") },
     }
 }
 
@@ -263,7 +263,7 @@ struct Replay<'a> {
 
 /// A point to which a replay can return.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Savepoint {
     changes: usize,
     revision: u64,
 }
@@ -281,12 +281,12 @@ impl<'a> Replay<'a> {
         Self { history, store: Store::holding(history.initial()), answers: Vec::new(), undo: Vec::new(), steps: 0 }
     }
 
-    fn mark(&self) -> Mark {
-        Mark { changes: self.undo.len(), revision: self.store.revision() }
+    fn savepoint(&self) -> Savepoint {
+        Savepoint { changes: self.undo.len(), revision: self.store.revision() }
     }
 
-    fn back_to(&mut self, mark: Mark) {
-        self.store.revert(&mut self.undo, mark.changes, mark.revision);
+    fn roll_back_to(&mut self, savepoint: Savepoint) {
+        self.store.revert(&mut self.undo, savepoint.changes, savepoint.revision);
     }
 
     /// Executes an operation. Its changes remain even if the answers do not match.

@@ -2,40 +2,40 @@
 //!
 //! It shares no code with the service that it checks. A register is a store with a single key.
 
-use crate::history::{Answer, Data, Marks, Verb};
+use crate::history::{Answer, Data, Metadata, Verb};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// The space for keys and values in one reply. Each pair needs its length plus [`PAIR_OVERHEAD`].
-pub const REPLY_ROOM: usize = 2 << 20;
+pub const REPLY_BYTES_MAX: usize = 2 << 20;
 pub const PAIR_OVERHEAD: usize = 40;
 
 /// The state of the store.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Store {
-    entries: BTreeMap<Data, Entry>,
+    entries: BTreeMap<Data, KeyState>,
     revision: u64,
 }
 
 /// The state of one key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Entry {
+struct KeyState {
     value: Data,
-    marks: Marks,
+    metadata: Metadata,
 }
 
 /// The state of a key before a change, used to undo it.
 #[derive(Clone, Debug)]
 pub struct Change {
     key: Data,
-    before: Option<Entry>,
+    before: Option<KeyState>,
 }
 
 impl Store {
     /// A store that contains these keys from the beginning, at revision 0.
     pub fn holding(initial: &BTreeMap<Data, Data>) -> Store {
-        let marks = Marks { created: 0, modified: 0, version: 1 };
-        let entry = |(key, value): (&Data, &Data)| (key.clone(), Entry { value: value.clone(), marks });
+        let metadata = Metadata { created: 0, modified: 0, version: 1 };
+        let entry = |(key, value): (&Data, &Data)| (key.clone(), KeyState { value: value.clone(), metadata });
         Store { entries: initial.iter().map(entry).collect(), revision: 0 }
     }
 
@@ -48,9 +48,9 @@ impl Store {
     pub fn perform(&mut self, request: &[Verb], answers: &mut Vec<Answer>, undo: &mut Vec<Change>) {
         answers.clear();
         let revision = self.revision + 1;
-        let mut room = REPLY_ROOM;
+        let mut bytes_left = REPLY_BYTES_MAX;
         for verb in request {
-            let answer = self.verb(verb, revision, &mut room, undo);
+            let answer = self.verb(verb, revision, &mut bytes_left, undo);
             if answer.changed() {
                 self.revision = revision;
             }
@@ -69,24 +69,24 @@ impl Store {
         self.revision = revision;
     }
 
-    fn verb(&mut self, verb: &Verb, revision: u64, room: &mut usize, undo: &mut Vec<Change>) -> Answer {
+    fn verb(&mut self, verb: &Verb, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> Answer {
         match verb {
             Verb::Get { key } => match self.entries.get(key) {
                 None => Answer::Missing,
-                Some(Entry { value, marks }) if take(room, key.0.len() + value.0.len()) => {
-                    Answer::Value { value: value.clone(), marks: Some(*marks) }
+                Some(KeyState { value, metadata }) if take(bytes_left, key.0.len() + value.0.len()) => {
+                    Answer::Value { value: value.clone(), metadata: Some(*metadata) }
                 }
                 Some(_) => Answer::Omitted,
             },
             Verb::Exists { key } => {
                 let modified = self.modified(key);
-                if modified.is_some() && !take(room, key.0.len()) {
+                if modified.is_some() && !take(bytes_left, key.0.len()) {
                     return Answer::Omitted;
                 }
                 Answer::Exists { there: modified.is_some(), modified }
             }
             Verb::Count => Answer::Count(self.entries.len() as u64),
-            Verb::List { prefix, limit, from, keys_only } => self.list(prefix, *limit, from, *keys_only, room),
+            Verb::List { prefix, limit, from, keys_only } => self.list(prefix, *limit, from, *keys_only, bytes_left),
             Verb::Put { key, value } => {
                 self.put(key, value, revision, undo);
                 Answer::Written { modified: Some(revision) }
@@ -107,7 +107,9 @@ impl Store {
             }
             Verb::Cas { key, expected, value } => {
                 if self.entries.get(key).map(|entry| &entry.value) != expected.as_ref() {
-                    return Answer::NotSwapped { modified: self.modified(key).filter(|_| take(room, key.0.len())) };
+                    return Answer::NotSwapped {
+                        modified: self.modified(key).filter(|_| take(bytes_left, key.0.len())),
+                    };
                 }
                 self.put(key, value, revision, undo);
                 Answer::Swapped { modified: Some(revision) }
@@ -117,39 +119,41 @@ impl Store {
 
     fn put(&mut self, key: &Data, value: &Data, revision: u64, undo: &mut Vec<Change>) {
         let before = self.entries.get(key).cloned();
-        let marks = match &before {
-            Some(Entry { marks, .. }) => Marks { modified: revision, version: marks.version + 1, ..*marks },
-            None => Marks { created: revision, modified: revision, version: 1 },
+        let metadata = match &before {
+            Some(KeyState { metadata, .. }) => {
+                Metadata { modified: revision, version: metadata.version + 1, ..*metadata }
+            }
+            None => Metadata { created: revision, modified: revision, version: 1 },
         };
-        self.entries.insert(key.clone(), Entry { value: value.clone(), marks });
+        self.entries.insert(key.clone(), KeyState { value: value.clone(), metadata });
         undo.push(Change { key: key.clone(), before });
     }
 
-    fn list(&self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, room: &mut usize) -> Answer {
+    fn list(&self, prefix: &Data, limit: u32, from: &Data, keys_only: bool, bytes_left: &mut usize) -> Answer {
         let range = (Bound::Included(prefix.max(from)), Bound::Unbounded);
         let mut found = self.entries.range(range).take_while(|(key, _)| key.0.starts_with(&prefix.0));
         let mut pairs = Vec::new();
         loop {
-            let Some((key, Entry { value, marks })) = found.next() else {
+            let Some((key, KeyState { value, metadata })) = found.next() else {
                 return Answer::List { pairs, more: false };
             };
             let value = if keys_only { Data::default() } else { value.clone() };
-            if pairs.len() == limit as usize || !take(room, key.0.len() + value.0.len()) {
+            if pairs.len() == limit as usize || !take(bytes_left, key.0.len() + value.0.len()) {
                 return Answer::List { pairs, more: true };
             }
-            pairs.push((key.clone(), value, Some(*marks)));
+            pairs.push((key.clone(), value, Some(*metadata)));
         }
     }
 
     fn modified(&self, key: &Data) -> Option<u64> {
-        self.entries.get(key).map(|entry| entry.marks.modified)
+        self.entries.get(key).map(|entry| entry.metadata.modified)
     }
 }
 
-fn take(room: &mut usize, payload: usize) -> bool {
-    match room.checked_sub(payload + PAIR_OVERHEAD) {
+fn take(bytes_left: &mut usize, payload: usize) -> bool {
+    match bytes_left.checked_sub(payload + PAIR_OVERHEAD) {
         Some(rest) => {
-            *room = rest;
+            *bytes_left = rest;
             true
         }
         None => false,
@@ -157,18 +161,20 @@ fn take(room: &mut usize, payload: usize) -> bool {
 }
 
 /// Whether the recorded answers match those of the model. Without `revisions`, revisions are not compared.
-pub fn fits(answered: &[Answer], seen: &[Answer], revisions: bool) -> bool {
+pub fn fits(expected_answers: &[Answer], recorded: &[Answer], revisions: bool) -> bool {
     if revisions {
-        return answered == seen;
+        return expected_answers == recorded;
     }
-    let alike = |(answered, seen): (&Answer, &Answer)| *seen == Answer::Unrecorded || bare(answered) == bare(seen);
-    answered.len() == seen.len() && answered.iter().zip(seen).all(alike)
+    let is_equal = |(expected_answers, recorded): (&Answer, &Answer)| {
+        *recorded == Answer::Unrecorded || without_revisions(expected_answers) == without_revisions(recorded)
+    };
+    expected_answers.len() == recorded.len() && expected_answers.iter().zip(recorded).all(is_equal)
 }
 
 /// An answer without its revisions.
-fn bare(answer: &Answer) -> Answer {
+fn without_revisions(answer: &Answer) -> Answer {
     match answer {
-        Answer::Value { value, .. } => Answer::Value { value: value.clone(), marks: None },
+        Answer::Value { value, .. } => Answer::Value { value: value.clone(), metadata: None },
         Answer::Exists { there, .. } => Answer::Exists { there: *there, modified: None },
         Answer::Written { .. } => Answer::Written { modified: None },
         Answer::Swapped { .. } => Answer::Swapped { modified: None },

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 pub const OPERATIONS_MAX: usize = 24;
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum OrderError {
     /// No order exists.
     Illegal(Illegal),
     /// The search is too large.
@@ -21,12 +21,12 @@ pub enum Failure {
 
 /// Finds an order that replays, as a reference for the other layers.
 #[cfg(test)]
-pub fn order(history: &History) -> Result<Vec<usize>, Failure> {
+pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     order_within(history, 200_000)
 }
 
 /// Finds an order that replays, within a limit on the number of visited states.
-pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, Failure> {
+pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, OrderError> {
     let operations = history.operations();
     let candidates: Vec<usize> = (0..operations.len())
         .filter(|id| match operations[*id].outcome {
@@ -36,7 +36,7 @@ pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, 
         })
         .collect();
     if candidates.len() > OPERATIONS_MAX {
-        return Err(Failure::Undecided(format!(
+        return Err(OrderError::Undecided(format!(
             "{} operations are too many for an exhaustive search, which ends at {OPERATIONS_MAX}",
             candidates.len()
         )));
@@ -50,9 +50,11 @@ pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, 
         longest: Vec::new(),
     };
     match search.from(0) {
-        Found::Order => Ok(search.order),
-        Found::TooMuch => Err(Failure::Undecided(format!("an exhaustive search went past {states_max} states"))),
-        Found::Nothing => Err(Failure::Illegal(search.illegal())),
+        SearchResult::Order => Ok(search.order),
+        SearchResult::OverBudget => {
+            Err(OrderError::Undecided(format!("an exhaustive search went past {states_max} states")))
+        }
+        SearchResult::Nothing => Err(OrderError::Illegal(search.illegal())),
     }
 }
 
@@ -68,45 +70,45 @@ struct Search<'a> {
     longest: Vec<usize>,
 }
 
-enum Found {
+enum SearchResult {
     Order,
     Nothing,
-    TooMuch,
+    OverBudget,
 }
 
 impl Search<'_> {
     /// Continues after the operations `taken` have taken effect.
-    fn from(&mut self, taken: u32) -> Found {
+    fn from(&mut self, taken: u32) -> SearchResult {
         let operations = self.replay.history.operations();
         let rest = (0..self.candidates.len()).filter(|position| taken >> position & 1 == 0);
         // An operation that begins after another one's end cannot come before it.
         let deadline = rest.clone().map(|position| operations[self.candidates[position]].deadline()).min();
-        let Some(deadline) = deadline.filter(|deadline| *deadline != u64::MAX) else { return Found::Order };
+        let Some(deadline) = deadline.filter(|deadline| *deadline != u64::MAX) else { return SearchResult::Order };
         if self.order.len() > self.longest.len() {
             self.longest.clone_from(&self.order);
         }
         if self.visited.len() >= self.states_max {
-            return Found::TooMuch;
+            return SearchResult::OverBudget;
         }
         if !self.visited.insert((taken, self.replay.store.clone())) {
-            return Found::Nothing;
+            return SearchResult::Nothing;
         }
         for position in rest {
             let id = self.candidates[position];
             if operations[id].earliest() > deadline {
                 continue;
             }
-            let mark = self.replay.mark();
+            let savepoint = self.replay.savepoint();
             if self.replay.step(id).is_ok() {
                 self.order.push(id);
                 match self.from(taken | 1 << position) {
-                    Found::Nothing => self.order.pop(),
+                    SearchResult::Nothing => self.order.pop(),
                     found => return found,
                 };
             }
-            self.replay.back_to(mark);
+            self.replay.roll_back_to(savepoint);
         }
-        Found::Nothing
+        SearchResult::Nothing
     }
 
     /// The operations that could have followed the longest order, but did not fit.

@@ -79,7 +79,7 @@ fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {
         Some(Answer::Error(why)) => format!(": {why}"),
     };
     let named = |key: &Data| if key.0.is_empty() { String::new() } else { format!(" {key}") };
-    let asked = match verb {
+    let verb_text = match verb {
         Verb::Get { key } => format!("get{}", named(key)),
         Verb::Exists { key } => format!("exists{}", named(key)),
         Verb::Count => "count".into(),
@@ -90,5 +90,5 @@ fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {
         Verb::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", named(key)),
         Verb::Cas { key, expected: None, value } => format!("cas{} none {value:?}", named(key)),
     };
-    asked + &observed
+    verb_text + &observed
 }

@@ -8,7 +8,7 @@
 //!
 //! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
 
-use super::{AFTER_ITS_END, Illegal, Layer, Mark, Mismatch, Replay};
+use super::{AFTER_ITS_END, Illegal, Layer, Mismatch, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const STEPS_MIN: u64 = 100_000;
 
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum OrderError {
     /// No order exists.
     Illegal(Illegal),
     /// The history has no revisions, or there are too many possibilities.
@@ -27,9 +27,9 @@ pub enum Failure {
 }
 
 /// Finds an order that replays.
-pub fn order(history: &History) -> Result<Vec<usize>, Failure> {
+pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
     let steps = steps(history)?;
-    in_time(history, &steps).map_err(Failure::Illegal)?;
+    check_real_time(history, &steps).map_err(OrderError::Illegal)?;
     Search::new(history, steps).run()
 }
 
@@ -42,45 +42,45 @@ enum Step {
 }
 
 /// Sorts all operations that are done by revision: first the one that created it, then those that read it.
-fn steps(history: &History) -> Result<Vec<Step>, Failure> {
+fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     let operations = history.operations();
-    let mut makers: BTreeMap<u64, usize> = BTreeMap::new();
-    let mut viewers = Vec::new();
+    let mut writers: BTreeMap<u64, usize> = BTreeMap::new();
+    let mut readers = Vec::new();
     let mut highest = (0, None);
     for (id, operation) in operations.iter().enumerate() {
         let Outcome::Done { revision, answers } = &operation.outcome else { continue };
         let Some(revision) = *revision else {
-            return Err(Failure::Undecided(format!("operation {id} has no revision")));
+            return Err(OrderError::Undecided(format!("operation {id} has no revision")));
         };
         if revision > highest.0 {
             highest = (revision, Some(id));
         }
         if !answers.iter().any(Answer::changed) {
-            viewers.push((revision, operation.earliest(), id));
-        } else if let Some(other) = makers.insert(revision, id) {
+            readers.push((revision, operation.earliest(), id));
+        } else if let Some(other) = writers.insert(revision, id) {
             let why = format!("both claim to have made revision {revision}");
-            return Err(Failure::Illegal(Illegal { operations: vec![other, id], why, layer: Layer::Revision }));
+            return Err(OrderError::Illegal(Illegal { operations: vec![other, id], why, layer: Layer::Revision }));
         }
     }
     let unknown = operations.iter().filter(|operation| may_fill(operation)).count();
-    let (last, shown) = highest;
-    if last > (makers.len() + unknown) as u64 {
-        let (makers, id) = (makers.len(), shown.expect("some operation has the highest revision"));
-        let why = format!("revision {last} is shown; {makers} changes are known and {unknown} more are possible");
-        return Err(Failure::Illegal(Illegal { operations: vec![id], why, layer: Layer::Revision }));
+    let (last, highest_id) = highest;
+    if last > (writers.len() + unknown) as u64 {
+        let (writers, id) = (writers.len(), highest_id.expect("some operation has the highest revision"));
+        let why = format!("revision {last} is shown; {writers} changes are known and {unknown} more are possible");
+        return Err(OrderError::Illegal(Illegal { operations: vec![id], why, layer: Layer::Revision }));
     }
-    if let Some(id) = makers.get(&0) {
+    if let Some(id) = writers.get(&0) {
         let why = "a change has no revision of its own".to_string();
-        return Err(Failure::Illegal(Illegal { operations: vec![*id], why, layer: Layer::Revision }));
+        return Err(OrderError::Illegal(Illegal { operations: vec![*id], why, layer: Layer::Revision }));
     }
-    viewers.sort_unstable();
-    let mut viewers = viewers.into_iter().peekable();
+    readers.sort_unstable();
+    let mut readers = readers.into_iter().peekable();
     let mut steps = Vec::with_capacity(operations.len() + unknown);
     for revision in 0..=last {
         if revision > 0 {
-            steps.push(makers.get(&revision).map_or(Step::Gap(revision), |id| Step::Known(*id)));
+            steps.push(writers.get(&revision).map_or(Step::Gap(revision), |id| Step::Known(*id)));
         }
-        let seen = std::iter::from_fn(|| viewers.next_if(|(at, ..)| *at == revision));
+        let seen = std::iter::from_fn(|| readers.next_if(|(at, ..)| *at == revision));
         steps.extend(seen.map(|(.., id)| Step::Known(id)));
     }
     Ok(steps)
@@ -92,7 +92,7 @@ fn may_fill(operation: &Operation) -> bool {
 }
 
 /// Checks the order of known operations against real time.
-fn in_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
+fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut latest: Option<usize> = None;
     for step in steps {
@@ -131,7 +131,7 @@ struct Choice {
     /// The position in the list of fillers.
     filler: usize,
     /// The state before the operation.
-    mark: Mark,
+    savepoint: Savepoint,
 }
 
 impl<'a> Search<'a> {
@@ -148,21 +148,21 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn run(mut self) -> Result<Vec<usize>, Failure> {
+    fn run(mut self) -> Result<Vec<usize>, OrderError> {
         let budget = STEPS_MIN.max(STEPS_PER_OPERATION * self.steps.len() as u64);
         while self.order.len() < self.steps.len() {
             let at = self.order.len();
             let advanced = match self.steps[at] {
                 Step::Known(id) => self.known(at, id),
-                Step::Gap(revision) => self.fill(at, revision, 0, self.replay.mark()),
+                Step::Gap(revision) => self.fill(at, revision, 0, self.replay.savepoint()),
             };
             if !advanced && !self.backtrack() {
                 let (_, illegal) = self.farthest.expect("a search ends at a contradiction");
-                return Err(Failure::Illegal(illegal));
+                return Err(OrderError::Illegal(illegal));
             }
             if self.replay.steps > budget {
                 let gaps = self.fillers.len();
-                return Err(Failure::Undecided(format!("{gaps} revisions of unknown origin fit in too many ways")));
+                return Err(OrderError::Undecided(format!("{gaps} revisions of unknown origin fit in too many ways")));
             }
         }
         Ok(self.order)
@@ -182,28 +182,28 @@ impl<'a> Search<'a> {
     }
 
     /// Fills a gap with the first candidate, starting at `from`, that changes something.
-    fn fill(&mut self, at: usize, revision: u64, from: usize, mark: Mark) -> bool {
+    fn fill(&mut self, at: usize, revision: u64, from: usize, savepoint: Savepoint) -> bool {
         for filler in from..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
-            if self.used[id] || self.tried_alike(revision, filler) {
+            if self.used[id] || self.has_tried_equal(revision, filler) {
                 continue;
             }
             let fits = self.replay.step(id).is_ok();
             if fits && self.replay.store.revision() == revision {
                 self.used[id] = true;
                 self.order.push(id);
-                self.open.push(Choice { step: at, filler, mark });
+                self.open.push(Choice { step: at, filler, savepoint });
                 return true;
             }
-            self.replay.back_to(mark);
+            self.replay.roll_back_to(savepoint);
         }
         self.contradiction(at, |search| {
-            let behind = search.steps[at..].iter().find_map(|step| match step {
+            let next_known = search.steps[at..].iter().find_map(|step| match step {
                 Step::Known(id) => Some(*id),
                 Step::Gap(_) => None,
             });
             Illegal {
-                operations: behind.into_iter().collect(),
+                operations: next_known.into_iter().collect(),
                 why: format!("revision {revision} is shown, and nothing can have made it"),
                 layer: Layer::Revision,
             }
@@ -212,7 +212,7 @@ impl<'a> Search<'a> {
     }
 
     /// Whether an earlier unused candidate has the same request, so that trying this one as well is pointless.
-    fn tried_alike(&self, revision: u64, filler: usize) -> bool {
+    fn has_tried_equal(&self, revision: u64, filler: usize) -> bool {
         let operations = self.replay.history.operations();
         let fillers = &self.fillers[&revision];
         let request = &operations[fillers[filler]].request;
@@ -221,12 +221,12 @@ impl<'a> Search<'a> {
 
     /// Undoes the latest choice and makes the next one. Returns false if there is none left.
     fn backtrack(&mut self) -> bool {
-        while let Some(Choice { step, filler, mark }) = self.open.pop() {
+        while let Some(Choice { step, filler, savepoint }) = self.open.pop() {
             let Step::Gap(revision) = self.steps[step] else { unreachable!("choices are made at gaps") };
             self.used[self.fillers[&revision][filler]] = false;
             self.order.truncate(step);
-            self.replay.back_to(mark);
-            if self.fill(step, revision, filler + 1, mark) {
+            self.replay.roll_back_to(savepoint);
+            if self.fill(step, revision, filler + 1, savepoint) {
                 return true;
             }
         }
@@ -269,13 +269,13 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
         });
     }
     let unknown: Vec<usize> = (0..operations.len()).filter(|id| may_fill(&operations[*id])).collect();
-    let suits = |id: &usize, deadline: u64, evidence: &Evidence<'_>| {
+    let is_candidate = |id: &usize, deadline: u64, evidence: &Evidence<'_>| {
         let operation = &operations[*id];
         operation.began.event < deadline && evidence.iter().all(|(key, value)| writes(operation, key, *value))
     };
     let mut fillers: BTreeMap<u64, Vec<usize>> = (gaps.iter())
         .map(|(revision, (deadline, evidence))| {
-            (*revision, unknown.iter().copied().filter(|id| suits(id, *deadline, evidence)).collect())
+            (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
     // Without evidence, operations that fit no other gap are the better guess.
@@ -294,19 +294,19 @@ fn collect<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, 
     let Outcome::Done { answers, .. } = &operation.outcome else { return };
     for (verb, answer) in operation.request.iter().zip(answers) {
         match (verb, answer) {
-            (Verb::Get { key }, Answer::Value { value, marks: Some(marks) }) => {
-                report(marks.modified, key, Some(value));
-                report(marks.created, key, None);
+            (Verb::Get { key }, Answer::Value { value, metadata: Some(metadata) }) => {
+                report(metadata.modified, key, Some(value));
+                report(metadata.created, key, None);
             }
             (Verb::Exists { key }, Answer::Exists { modified: Some(modified), .. })
             | (Verb::Cas { key, .. }, Answer::NotSwapped { modified: Some(modified) }) => {
                 report(*modified, key, None);
             }
             (Verb::List { keys_only, .. }, Answer::List { pairs, .. }) => {
-                for (key, value, marks) in pairs {
-                    if let Some(marks) = marks {
-                        report(marks.modified, key, Some(value).filter(|_| !keys_only));
-                        report(marks.created, key, None);
+                for (key, value, metadata) in pairs {
+                    if let Some(metadata) = metadata {
+                        report(metadata.modified, key, Some(value).filter(|_| !keys_only));
+                        report(metadata.created, key, None);
                     }
                 }
             }

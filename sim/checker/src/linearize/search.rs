@@ -18,7 +18,7 @@
 //!   operation must write it.
 
 use super::{
-    component::{Act, Component, NONE, Op, Part},
+    component::{Action, Component, NONE, Op, Part},
     demand::Demand,
     space::{Space, mix},
     visited::Visited,
@@ -31,18 +31,18 @@ const WORDS_MAX: usize = 64 << 20;
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Found {
+pub enum SearchResult {
     /// An order of operations, by their numbers in the history.
     Order(Vec<usize>),
     /// No order can continue past the end of this operation.
     Nothing(usize),
     /// The search is too large.
-    TooMuch,
+    OverBudget,
 }
 
 /// An entry of the undo log.
 #[derive(Clone, Copy)]
-enum Step {
+enum UndoEntry {
     Begin(u32),
     /// The end of an operation, with a flag that tells whether it was marked as silent.
     End(u32, bool),
@@ -53,7 +53,7 @@ enum Step {
 }
 
 /// A choice that may be revised.
-struct Frame {
+struct ChoicePoint {
     event: usize,
     state: u32,
     log: usize,
@@ -83,14 +83,14 @@ pub struct Search<'c, 'h> {
     /// operations.
     is_simple: bool,
     /// Whether any operation observes that a value differs from another one, or counts keys whatever their values.
-    differs: bool,
+    observes_inequality: bool,
     /// Whether any writer requires more than one particular value.
-    is_picky: bool,
+    has_complex_writers: bool,
     /// A hash of the pending operations that certainly take effect and have done so.
     hash: u64,
     demand: Demand,
-    log: Vec<Step>,
-    frames: Vec<Frame>,
+    log: Vec<UndoEntry>,
+    frames: Vec<ChoicePoint>,
     /// Candidates of all choices; `u32::MAX` stands for a silent end.
     candidates: Vec<(u64, u32)>,
     visited: Visited,
@@ -105,11 +105,11 @@ const END: u32 = 1 << 31;
 
 impl<'c, 'h> Search<'c, 'h> {
     /// Searches an order for one component.
-    pub fn run(component: &'c mut Component<'h>, budget: u64) -> Found {
+    pub fn run(component: &'c mut Component<'h>, budget: u64) -> SearchResult {
         let never =
-            |op: &Op| component.parts[op.parts.0 as usize..op.parts.1 as usize].contains(&Part::Key(0, Act::Never));
+            |op: &Op| component.parts[op.parts.0 as usize..op.parts.1 as usize].contains(&Part::Key(0, Action::Never));
         if let Some(op) = component.ops.iter().find(|op| !op.is_unknown() && never(op)) {
-            return Found::Nothing(op.id);
+            return SearchResult::Nothing(op.id);
         }
         let (space, state) = Space::new(component);
         let events = events(component);
@@ -127,15 +127,14 @@ impl<'c, 'h> Search<'c, 'h> {
             taken: vec![0; words],
             silent: vec![0; words],
             known: vec![0; words],
-            is_simple: component.is_cell
-                && !component
-                    .parts
-                    .iter()
-                    .any(|part| matches!(part, Part::Key(_, Act::Remove | Act::Append(_) | Act::MaybeSwap(..)))),
-            differs: component.parts.iter().any(|part| {
-                matches!(part, Part::Key(_, Act::IsNot(_) | Act::Remove) | Part::Count(_) | Part::List { .. })
+            is_simple: component.is_register
+                && !component.parts.iter().any(|part| {
+                    matches!(part, Part::Key(_, Action::Remove | Action::Append(_) | Action::MaybeSwap(..)))
+                }),
+            observes_inequality: component.parts.iter().any(|part| {
+                matches!(part, Part::Key(_, Action::IsNot(_) | Action::Remove) | Part::Count(_) | Part::List { .. })
             }),
-            is_picky: !component.is_cell || component.parts.contains(&Part::Key(0, Act::Remove)),
+            has_complex_writers: !component.is_register || component.parts.contains(&Part::Key(0, Action::Remove)),
             hash: 0,
             log: Vec::with_capacity(component.ops.len() * 4),
             frames: Vec::new(),
@@ -150,27 +149,27 @@ impl<'c, 'h> Search<'c, 'h> {
         search.from(state, budget)
     }
 
-    fn from(&mut self, mut state: u32, budget: u64) -> Found {
+    fn from(&mut self, mut state: u32, budget: u64) -> SearchResult {
         let mut event = 0;
         loop {
             event = self.walk(event, state);
-            let Some(&end) = self.events.get(event) else { return Found::Order(self.order()) };
+            let Some(&end) = self.events.get(event) else { return SearchResult::Order(self.order()) };
             if self.steps > budget || self.visited.words.len() > WORDS_MAX || self.space.is_full() {
-                return Found::TooMuch;
+                return SearchResult::OverBudget;
             }
             self.farthest = self.farthest.max(event);
             let first = self.candidates.len();
-            if !self.visited.was_here(event, state, self.hash, [&self.taken, &self.silent, &self.known]) {
+            if !self.visited.check_and_insert(event, state, self.hash, [&self.taken, &self.silent, &self.known]) {
                 self.choose((end & !END) as usize, state);
                 self.candidates[first..].sort_unstable();
             }
             let (log, end) = (self.log.len(), self.candidates.len());
-            self.frames.push(Frame { event, state, log, first, next: first, end });
+            self.frames.push(ChoicePoint { event, state, log, first, next: first, end });
             match self.next() {
                 Some(position) => (event, state) = position,
                 None => {
                     let stuck = self.events[self.farthest] & !END;
-                    return Found::Nothing(self.component.ops[stuck as usize].id);
+                    return SearchResult::Nothing(self.component.ops[stuck as usize].id);
                 }
             }
         }
@@ -201,14 +200,14 @@ impl<'c, 'h> Search<'c, 'h> {
 
     /// Processes events until an operation ends that has not taken effect, or until the last event. Returns that event.
     fn walk(&mut self, mut event: usize, state: u32) -> usize {
-        while let Some(&what) = self.events.get(event) {
-            let op = (what & !END) as usize;
+        while let Some(&encoded) = self.events.get(event) {
+            let op = (encoded & !END) as usize;
             let (word, bit) = position(self.slot[op]);
-            if what & END == 0 {
+            if encoded & END == 0 {
                 self.begin(op, state);
             } else if self.taken[word] & bit != 0 {
                 let was_silent = self.silent[word] & bit != 0;
-                self.log.push(Step::End(op as u32, was_silent));
+                self.log.push(UndoEntry::End(op as u32, was_silent));
                 self.leave(op);
             } else {
                 return event;
@@ -219,18 +218,18 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn begin(&mut self, op: usize, state: u32) {
-        self.log.push(Step::Begin(op as u32));
+        self.log.push(UndoEntry::Begin(op as u32));
         self.enter(op);
         self.steps += 1;
         if self.space.step(self.component, op, state) == Some(state) {
-            self.at_once(op);
+            self.handle_no_op(op);
         }
     }
 
     /// Handles an operation that fits the current state without changing it. If it can never change anything, it takes
     /// effect, which affects no other operation. If it could change another state, it may have taken effect here, and
     /// can end silently later.
-    fn at_once(&mut self, op: usize) {
+    fn handle_no_op(&mut self, op: usize) {
         if !self.component.ops[op].writes {
             self.take(op);
         } else if !self.component.ops[op].is_unknown() {
@@ -247,7 +246,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 let op = self.owner[word * 64 + bit] as usize;
                 self.steps += 1;
                 if self.space.step(self.component, op, state) == Some(state) {
-                    self.at_once(op);
+                    self.handle_no_op(op);
                 }
             }
         }
@@ -259,14 +258,13 @@ impl<'c, 'h> Search<'c, 'h> {
         let may_retire = self.silent[word] & bit != 0;
         if may_retire {
             self.candidates.push((0, NONE));
-            // If nobody needs the value that it writes, and nobody needs another value to disappear, this is the only
-            // choice.
-            let resets = self.component.ops[ending].resets != NONE && !self.differs;
-            let looked_for = |value: &u32| match self.component.values.appends() {
+            // If no operation needs the written value, or the removal of the old value, this is the only choice.
+            let resets = self.component.ops[ending].resets != NONE && !self.observes_inequality;
+            let is_needed = |value: &u32| match self.component.values.appends() {
                 true => !self.component.values.is_junk(*value),
                 false => self.demand.soft[*value as usize] > 0,
             };
-            let may_wait = !self.demand.supplies(ending).iter().any(looked_for);
+            let may_wait = !self.demand.supplies(ending).iter().any(is_needed);
             if resets && may_wait && !self.absorbs(ending) {
                 return;
             }
@@ -303,12 +301,12 @@ impl<'c, 'h> Search<'c, 'h> {
                 if stamp == self.stamp {
                     let other = self.candidates[at as usize].1 as usize;
                     if (deadline, op) < (self.component.ops[other].deadline, other) {
-                        self.candidates[at as usize] = (self.urgency(op, state, next, now), op as u32);
+                        self.candidates[at as usize] = (self.priority(op, state, next, now), op as u32);
                     }
                     continue;
                 }
                 self.stamps[class] = (self.stamp, self.candidates.len() as u32);
-                self.candidates.push((self.urgency(op, state, next, now), op as u32));
+                self.candidates.push((self.priority(op, state, next, now), op as u32));
             }
         }
         if !produced {
@@ -336,9 +334,12 @@ impl<'c, 'h> Search<'c, 'h> {
         };
         // With several keys, it may take several steps to reach a required number of keys, or values that all differ
         // from the excluded ones.
-        let is_key_there = |value: u32| !self.component.is_cell && self.component.values.is_missing(value);
+        let is_absent_key = |value: u32| !self.component.is_register && self.component.values.is_missing(value);
         let several = |(old, new)| {
-            wanted(new) || is_key_there(old) || is_key_there(new) || !self.component.is_cell && self.differs
+            wanted(new)
+                || is_absent_key(old)
+                || is_absent_key(new)
+                || !self.component.is_register && self.observes_inequality
         };
         if self.space.changes(from, to).any(several) {
             return true;
@@ -353,7 +354,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 }
             }
             // The value that a writer of a single key requires counts as needed already, unless it accepts any value.
-            let mut untaken = if self.is_picky { self.writers[word] & !self.taken[word] } else { 0 };
+            let mut untaken = if self.has_complex_writers { self.writers[word] & !self.taken[word] } else { 0 };
             while let Some(bit) = pop(&mut untaken) {
                 let op = self.owner[word * 64 + bit] as usize;
                 self.steps += 1;
@@ -369,10 +370,10 @@ impl<'c, 'h> Search<'c, 'h> {
     /// The priority of a candidate. The first candidate to try is the only operation that can produce a value whose
     /// observers have all begun, because its value can then be finished at once. Otherwise the earliest deadline of an
     /// observer decides.
-    fn urgency(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
-        let mut urgency = self.component.ops[op].deadline;
+    fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
+        let mut priority = self.component.ops[op].deadline;
         if self.component.values.appends() {
-            return urgency;
+            return priority;
         }
         for (_, value) in self.space.changes(from, to) {
             let value = value as usize;
@@ -380,10 +381,10 @@ impl<'c, 'h> Search<'c, 'h> {
                 if self.demand.supply[value] == 1 && self.demand.latest[value] <= now {
                     return 1;
                 }
-                urgency = urgency.min(self.demand.soonest(value, now, |op| self.is_taken(op)));
+                priority = priority.min(self.demand.earliest_deadline(value, now, |op| self.is_taken(op)));
             }
         }
-        urgency.max(2)
+        priority.max(2)
     }
 
     fn is_taken(&self, op: usize) -> bool {
@@ -418,15 +419,15 @@ impl<'c, 'h> Search<'c, 'h> {
     /// Ends an operation that took effect silently at an earlier time.
     fn retire(&mut self, op: usize, state: u32) -> Option<u32> {
         self.flip_taken(op);
-        self.log.push(Step::Retire(op as u32));
-        let here = |value: u32| !self.component.is_cell || value == state;
-        let lost = |value: &u32| !here(*value) && self.demand.is_hopeless(&self.component.values, *value);
+        self.log.push(UndoEntry::Retire(op as u32));
+        let here = |value: u32| !self.component.is_register || value == state;
+        let lost = |value: &u32| !here(*value) && self.demand.is_unsatisfiable(&self.component.values, *value);
         (!self.demand.supplies(op).iter().any(lost)).then_some(state)
     }
 
     fn take(&mut self, op: usize) {
         self.flip_taken(op);
-        self.log.push(Step::Take(op as u32));
+        self.log.push(UndoEntry::Take(op as u32));
     }
 
     fn flip_taken(&mut self, op: usize) {
@@ -444,7 +445,7 @@ impl<'c, 'h> Search<'c, 'h> {
         if self.silent[word] & bit == 0 {
             self.silent[word] |= bit;
             self.demand.excuse(op, true);
-            self.log.push(Step::Silent(op as u32));
+            self.log.push(UndoEntry::Silent(op as u32));
         }
     }
 
@@ -471,21 +472,21 @@ impl<'c, 'h> Search<'c, 'h> {
         while self.log.len() > length {
             let Some(step) = self.log.pop() else { return };
             match step {
-                Step::Begin(op) => {
+                UndoEntry::Begin(op) => {
                     let (word, bit) = position(self.slot[op as usize]);
                     self.observers[word] &= !bit;
                     self.writers[word] &= !bit;
                     self.known[word] &= !bit;
                 }
-                Step::End(op, was_silent) => {
+                UndoEntry::End(op, was_silent) => {
                     let (word, bit) = position(self.slot[op as usize]);
                     self.enter(op as usize);
                     self.taken[word] |= bit;
                     self.silent[word] = if was_silent { self.silent[word] | bit } else { self.silent[word] & !bit };
                     self.hash ^= mix(u64::from(op));
                 }
-                Step::Take(op) | Step::Retire(op) => self.flip_taken(op as usize),
-                Step::Silent(op) => {
+                UndoEntry::Take(op) | UndoEntry::Retire(op) => self.flip_taken(op as usize),
+                UndoEntry::Silent(op) => {
                     let (word, bit) = position(self.slot[op as usize]);
                     self.silent[word] &= !bit;
                     self.demand.excuse(op as usize, false);
@@ -499,13 +500,13 @@ impl<'c, 'h> Search<'c, 'h> {
     fn order(&self) -> Vec<usize> {
         let mut retired = vec![false; self.component.ops.len()];
         for step in &self.log {
-            if let Step::Retire(op) = step {
+            if let UndoEntry::Retire(op) = step {
                 retired[*op as usize] = true;
             }
         }
         let took_effect = self.log.iter().filter_map(|step| match step {
-            Step::Take(op) => Some(*op),
-            Step::Silent(op) => Some(*op).filter(|op| retired[*op as usize]),
+            UndoEntry::Take(op) => Some(*op),
+            UndoEntry::Silent(op) => Some(*op).filter(|op| retired[*op as usize]),
             _ => None,
         });
         took_effect.map(|op| self.component.ops[op as usize].id).collect()

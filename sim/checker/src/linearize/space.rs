@@ -3,7 +3,7 @@
 //! The state of a single key is its value. States of several keys are stored in one long list and numbered.
 
 use super::{
-    component::{Act, Component, NONE, Part},
+    component::{Action, Component, NONE, Part},
     values::Values,
 };
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub struct Space {
     table: Vec<u32>,
     steps: BTreeMap<(u32, u32), Option<u32>>,
     scratch: Vec<u32>,
-    is_cell: bool,
+    is_register: bool,
 }
 
 impl Space {
@@ -32,9 +32,9 @@ impl Space {
             table: Vec::new(),
             steps: BTreeMap::new(),
             scratch: component.initial.clone(),
-            is_cell: component.is_cell,
+            is_register: component.is_register,
         };
-        let initial = if component.is_cell { component.initial[0] } else { space.intern() };
+        let initial = if component.is_register { component.initial[0] } else { space.intern() };
         (space, initial)
     }
 
@@ -46,9 +46,9 @@ impl Space {
     /// The state after operation `op`; `None` if the operation's observations do not match the state.
     #[inline]
     pub fn step(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
-        if self.is_cell {
-            let Part::Key(key, act) = component.parts[component.ops[op].parts.0 as usize] else { unreachable!() };
-            return apply(&mut component.values, key, act, state);
+        if self.is_register {
+            let Part::Key(key, action) = component.parts[component.ops[op].parts.0 as usize] else { unreachable!() };
+            return apply(&mut component.values, key, action, state);
         }
         if let Some(known) = self.steps.get(&(op as u32, state)) {
             return *known;
@@ -60,9 +60,9 @@ impl Space {
 
     /// The old and the new value of each key that differs.
     pub fn changes(&self, from: u32, to: u32) -> impl Iterator<Item = (u32, u32)> {
-        let (one, two) = if self.is_cell { (&[][..], &[][..]) } else { (self.values(from), self.values(to)) };
+        let (one, two) = if self.is_register { (&[][..], &[][..]) } else { (self.values(from), self.values(to)) };
         let several = one.iter().zip(two).map(|(one, two)| (*one, *two)).filter(|(one, two)| one != two);
-        (self.is_cell && from != to).then_some((from, to)).into_iter().chain(several)
+        (self.is_register && from != to).then_some((from, to)).into_iter().chain(several)
     }
 
     fn values(&self, state: u32) -> &[u32] {
@@ -70,34 +70,35 @@ impl Space {
     }
 
     fn perform(&mut self, component: &mut Component<'_>, op: usize, state: u32) -> Option<u32> {
-        let mut now = std::mem::take(&mut self.scratch);
-        now.clear();
-        now.extend_from_slice(self.values(state));
+        let mut current = std::mem::take(&mut self.scratch);
+        current.clear();
+        current.extend_from_slice(self.values(state));
         let (from, to) = component.ops[op].parts;
         let fits = (from..to).all(|part| match &component.parts[part as usize] {
-            Part::Key(key, act) => match apply(&mut component.values, *key, *act, now[*key as usize]) {
+            Part::Key(key, action) => match apply(&mut component.values, *key, *action, current[*key as usize]) {
                 Some(value) => {
-                    now[*key as usize] = value;
+                    current[*key as usize] = value;
                     true
                 }
                 None => false,
             },
             Part::Count(count) => {
-                *count == (0..).zip(&now).filter(|(key, value)| is_there(*key, **value)).count() as u64
+                *count == (0..).zip(&current).filter(|(key, value)| is_present(*key, **value)).count() as u64
             }
             Part::List { from, to, limit, pairs, more } => {
-                let there =
-                    (*from..*to).map(|key| (key, now[key as usize])).filter(|(key, value)| is_there(*key, *value));
-                let alike = |(there, listed): ((u32, u32), &(u32, u32))| {
-                    there.0 == listed.0 && [there.1, NONE].contains(&listed.1)
+                let present = (*from..*to)
+                    .map(|key| (key, current[key as usize]))
+                    .filter(|(key, value)| is_present(*key, *value));
+                let is_equal = |(present, listed): ((u32, u32), &(u32, u32))| {
+                    present.0 == listed.0 && [present.1, NONE].contains(&listed.1)
                 };
-                let count = there.clone().count();
-                let is_listed = pairs.len() == count.min(*limit as usize) && there.zip(pairs).all(alike);
+                let count = present.clone().count();
+                let is_listed = pairs.len() == count.min(*limit as usize) && present.zip(pairs).all(is_equal);
                 is_listed && *more == (count > pairs.len())
             }
         });
-        let same = fits && now[..] == *self.values(state);
-        self.scratch = now;
+        let same = fits && current[..] == *self.values(state);
+        self.scratch = current;
         match (fits, same) {
             (false, _) => None,
             (true, true) => Some(state),
@@ -142,21 +143,21 @@ pub fn mix(value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-fn is_there(key: u32, value: u32) -> bool {
+fn is_present(key: u32, value: u32) -> bool {
     value != Values::missing(key)
 }
 
 #[inline]
-fn apply<'h>(values: &mut Values<'h>, key: u32, act: Act<'h>, now: u32) -> Option<u32> {
-    match act {
-        Act::Nothing => Some(now),
-        Act::Never => None,
-        Act::Is(value) => (now == value).then_some(now),
-        Act::IsNot(value) => (now != value).then_some(now),
-        Act::Put(value) => Some(value),
-        Act::Append(suffix) => Some(values.append(key, now, suffix)),
-        Act::Swap(seen, value) => (now == seen).then_some(value),
-        Act::MaybeSwap(seen, value) => Some(if now == seen { value } else { now }),
-        Act::Remove => is_there(key, now).then(|| Values::missing(key)),
+fn apply<'h>(values: &mut Values<'h>, key: u32, action: Action<'h>, current: u32) -> Option<u32> {
+    match action {
+        Action::Nothing => Some(current),
+        Action::Never => None,
+        Action::Is(value) => (current == value).then_some(current),
+        Action::IsNot(value) => (current != value).then_some(current),
+        Action::Put(value) => Some(value),
+        Action::Append(suffix) => Some(values.append(key, current, suffix)),
+        Action::Swap(seen, value) => (current == seen).then_some(value),
+        Action::MaybeSwap(seen, value) => Some(if current == seen { value } else { current }),
+        Action::Remove => is_present(key, current).then(|| Values::missing(key)),
     }
 }

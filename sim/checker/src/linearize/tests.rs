@@ -2,16 +2,16 @@
 //! processes one request at a time, and the same ones falsified.
 
 use super::*;
-use crate::history::{Data, Marks};
+use crate::history::{Data, Metadata};
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
 };
 
-/// The random draws for one history.
-pub(super) struct Draw(ChaCha8Rng);
+/// The random number generator for one history.
+pub(super) struct Random(ChaCha8Rng);
 
-impl Draw {
+impl Random {
     pub(super) fn new(seed: u64) -> Self {
         Self(ChaCha8Rng::seed_from_u64(seed))
     }
@@ -48,9 +48,9 @@ impl Sample {
         Sample::of(seed, count, request)
     }
 
-    /// The same with another generator of requests, which receives their numbers.
-    pub(super) fn of(seed: u64, count: usize, request: fn(&mut Draw, usize) -> Vec<Verb>) -> Sample {
-        let mut draw = Draw::new(seed);
+    /// Generates a sample with a custom request generator, which receives the request number.
+    pub(super) fn of(seed: u64, count: usize, request: fn(&mut Random, usize) -> Vec<Verb>) -> Sample {
+        let mut draw = Random::new(seed);
         let (spread, unknown, not_done) = (1 + draw.below(40), draw.below(30), draw.below(15));
         let mut planned: Vec<Planned> = Vec::new();
         let mut moments = Vec::new();
@@ -114,7 +114,7 @@ impl Sample {
     }
 }
 
-fn request(draw: &mut Draw, id: usize) -> Vec<Verb> {
+fn request(draw: &mut Random, id: usize) -> Vec<Verb> {
     let verbs = if draw.percent(15) { 2 + draw.below(2) } else { 1 };
     (0..verbs).map(|position| verb(draw, id * 4 + position)).collect()
 }
@@ -124,11 +124,11 @@ fn writes_twice(request: &[Verb]) -> bool {
     (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
 }
 
-fn verb(draw: &mut Draw, number: usize) -> Verb {
+fn verb(draw: &mut Random, number: usize) -> Verb {
     let key = Data::from(["a", "b", "c"][draw.below(3)]);
     // Most values are unique. Some are shared by several writes, which makes them less informative.
     let value =
-        |draw: &mut Draw| if draw.percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") };
+        |draw: &mut Random| if draw.percent(80) { Data::from(&*format!("v{number}")) } else { Data::from("same") };
     match draw.below(10) {
         0..4 => Verb::Put { value: value(draw), key },
         4 => Verb::Delete { key },
@@ -144,7 +144,7 @@ fn verb(draw: &mut Draw, number: usize) -> Verb {
 }
 
 /// A random list request.
-pub(super) fn list(draw: &mut Draw, key: Data) -> Verb {
+pub(super) fn list(draw: &mut Random, key: Data) -> Verb {
     let prefix = if draw.percent(50) { key } else { "".into() };
     let from = if draw.percent(30) { Data::from(["a\0", "b", "d"][draw.below(3)]) } else { "".into() };
     Verb::List { prefix, limit: 1 + draw.below(3) as u32, from, keys_only: draw.percent(30) }
@@ -178,9 +178,9 @@ pub(super) const MUTATIONS: [Mutation; 6] = [
 
 impl Mutation {
     /// Falsifies a sample, if it contains a suitable operation.
-    pub(super) fn apply(self, sample: &mut Sample, draw: &mut Draw) -> Option<()> {
+    pub(super) fn apply(self, sample: &mut Sample, draw: &mut Random) -> Option<()> {
         let done = sample.done();
-        let pick = |draw: &mut Draw, among: &[usize]| (!among.is_empty()).then(|| among[draw.below(among.len())]);
+        let pick = |draw: &mut Random, among: &[usize]| (!among.is_empty()).then(|| among[draw.below(among.len())]);
         match self {
             Mutation::OlderValue => {
                 let reads: Vec<usize> =
@@ -276,8 +276,8 @@ fn naive_accepts(history: &History) -> bool {
             assert_eq!(certify(history, &order), Ok(()), "{history}");
             true
         }
-        Err(naive::Failure::Illegal(_)) => false,
-        Err(naive::Failure::Undecided(why)) => panic!("small histories are decided: {why}\n{history}"),
+        Err(naive::OrderError::Illegal(_)) => false,
+        Err(naive::OrderError::Undecided(why)) => panic!("small histories are decided: {why}\n{history}"),
     }
 }
 
@@ -287,11 +287,11 @@ fn revision_accepts(history: &History) -> bool {
             assert_eq!(certify(history, &order), Ok(()), "{history}");
             true
         }
-        Err(revision::Failure::Illegal(illegal)) => {
+        Err(revision::OrderError::Illegal(illegal)) => {
             assert!(!illegal.operations.is_empty(), "{illegal:?}\n{history}");
             false
         }
-        Err(revision::Failure::Undecided(why)) => panic!("small histories are decided: {why}\n{history}"),
+        Err(revision::OrderError::Undecided(why)) => panic!("small histories are decided: {why}\n{history}"),
     }
 }
 
@@ -314,7 +314,7 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
         let (mut caught, mut tried, mut blind) = (0, 0, 0);
         for seed in 0..1500 {
             let mut sample = Sample::draw(seed, 4 + seed as usize % 11);
-            if mutation.apply(&mut sample, &mut Draw::new(seed + 1_000_000)).is_none() {
+            if mutation.apply(&mut sample, &mut Random::new(seed + 1_000_000)).is_none() {
                 continue;
             }
             let (history, executed) = sample.history();
@@ -355,8 +355,8 @@ fn written(revision: u64) -> Outcome {
 }
 
 fn value(text: &str, revision: u64, (created, modified, version): (u64, u64, u64)) -> Outcome {
-    let marks = Some(Marks { created, modified, version });
-    Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: text.into(), marks }] }
+    let metadata = Some(Metadata { created, modified, version });
+    Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: text.into(), metadata }] }
 }
 
 fn illegal(history: &History) -> Illegal {
@@ -365,7 +365,7 @@ fn illegal(history: &History) -> Illegal {
 }
 
 #[test]
-fn a_stale_read_is_named_with_the_write_it_misses() {
+fn stale_read_is_reported_with_the_missed_write() {
     let illegal = illegal(&history(vec![
         (0, Some(1), put("a"), written(1)),
         (2, Some(3), put("b"), written(2)),
@@ -376,7 +376,7 @@ fn a_stale_read_is_named_with_the_write_it_misses() {
 }
 
 #[test]
-fn a_wrong_value_is_named_with_the_last_write_of_its_key() {
+fn wrong_value_is_reported_with_the_last_write() {
     let illegal = illegal(&history(vec![
         (0, Some(1), put("a"), written(1)),
         (2, Some(3), put("b"), written(2)),
@@ -386,13 +386,13 @@ fn a_wrong_value_is_named_with_the_last_write_of_its_key() {
 }
 
 #[test]
-fn two_makers_of_one_revision_contradict_each_other() {
+fn two_writes_at_one_revision_are_illegal() {
     let illegal = illegal(&history(vec![(0, Some(9), put("a"), written(1)), (0, Some(9), put("b"), written(1))]));
     assert_eq!(illegal.operations, [0, 1]);
 }
 
 #[test]
-fn writes_that_were_not_done_are_never_seen_and_unknown_ones_may_be() {
+fn failed_writes_are_invisible_and_unknown_writes_may_be_visible() {
     for (outcome, fine) in [(Outcome::NotDone, false), (Outcome::Unknown, true)] {
         let history = history(vec![(0, Some(1), put("a"), outcome), (2, Some(3), get(), value("a", 1, (1, 1, 1)))]);
         assert_eq!(check(&history).is_ok(), fine);
@@ -400,7 +400,7 @@ fn writes_that_were_not_done_are_never_seen_and_unknown_ones_may_be() {
 }
 
 #[test]
-fn an_unknown_write_may_come_late_but_not_before_its_begin() {
+fn unknown_write_takes_effect_only_after_its_invocation() {
     for (began, fine) in [(0, true), (5, true), (20, false)] {
         let history = history(vec![
             (1, Some(2), put("a"), written(1)),
@@ -412,25 +412,25 @@ fn an_unknown_write_may_come_late_but_not_before_its_begin() {
 }
 
 #[test]
-fn a_revision_nobody_can_have_made_is_illegal() {
+fn revision_without_possible_writer_is_illegal() {
     let illegal = illegal(&history(vec![(0, Some(1), put("a"), written(2))]));
     assert!(illegal.why.contains("revision 2"), "{}", illegal.why);
 }
 
 #[test]
-fn a_search_that_runs_out_of_its_budget_is_said_to_be_undecided() {
+fn search_over_budget_is_undecided() {
     let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
     let written = || done(Answer::Written { modified: None });
     let history = history((0..30).map(|at| (at, Some(40 + at), put(["a", "b"][at as usize % 2]), written())).collect());
     assert!(check(&history).is_ok());
-    let cut_short = blackbox::order(&history, blackbox::Means::Search, 3);
-    assert!(matches!(cut_short, Err(blackbox::Failure::Undecided(why)) if why.contains("30 operations")));
+    let cut_short = blackbox::order(&history, blackbox::Method::Search, 3);
+    assert!(matches!(cut_short, Err(blackbox::OrderError::Undecided(why)) if why.contains("30 operations")));
 }
 
 /// Checks that 10,000 operations need a single pass. The limit applies to work, not to time, because a clock would make
 /// the test flaky.
 #[test]
-fn large_histories_take_one_walk() {
+fn large_histories_need_one_pass() {
     let sample = Sample::draw(7, 10_000);
     let (history, executed) = sample.history();
     let verdict = check_with_witness(&history, &executed);
@@ -447,14 +447,14 @@ fn large_histories_take_one_walk() {
 
 /// The model was written from the store's description, so both must give the same answers.
 #[test]
-fn the_model_and_the_real_store_answer_alike() {
+fn model_matches_real_store() {
     use crate::history::store::{done, encode_request};
     use iosdb_core::{
         Index, Time,
         service::{Applied, Service},
     };
     use iosdb_store as store;
-    let mut draw = Draw::new(5);
+    let mut draw = Random::new(5);
     let mut real = store::Store::default();
     let (mut model, mut answers, mut undo) = (Store::default(), Vec::new(), Vec::new());
     let large = |text: &str| Data::from(&*text.repeat(700 << 10));
@@ -494,8 +494,8 @@ fn a_stale_read_sees_only_states_that_once_existed() {
         answers: vec![Answer::Written { modified: Some(revision) }],
     };
     let saw = |revision, value: &str| {
-        let marks = Some(Marks { created: 1, modified: revision, version: revision });
-        Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: value.into(), marks }] }
+        let metadata = Some(Metadata { created: 1, modified: revision, version: revision });
+        Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: value.into(), metadata }] }
     };
     for (stale, early, outcome, good) in [
         (true, false, saw(1, "a"), true),

@@ -10,12 +10,12 @@
 //! leaves out each append whose value is part of no observed value, and each put whose value begins no observed value.
 //! Other keys are not changed, unless nobody observes them at all.
 
-use super::contradiction::Use;
+use super::contradiction::Inclusion;
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Values above this length are not searched.
-const LONG: usize = 1 << 12;
+const SEARCHED_BYTES_MAX: usize = 1 << 12;
 
 /// The observation and the effect of an operation on one key.
 struct Access<'h> {
@@ -24,7 +24,7 @@ struct Access<'h> {
     began: u64,
     deadline: u64,
     /// The observed value; with `denies`, the value that was found to be different.
-    sees: Option<Option<&'h Data>>,
+    observes: Option<Option<&'h Data>>,
     denies: bool,
     writes: Option<&'h Data>,
     appends: bool,
@@ -39,15 +39,15 @@ struct Key<'h> {
 }
 
 /// Leaves out unknown writes that make no difference.
-pub fn leave_out_unseen(history: &History, state: &mut [Use]) {
+pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
     let mut keys: BTreeMap<&Data, Key<'_>> = BTreeMap::new();
-    for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| state[*id] != Use::Out) {
+    for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| state[*id] != Inclusion::Out) {
         let single = operation.request.len() == 1;
         for verb in &operation.request {
             // A count or a list concerns many keys.
             let Some(name) = verb.key() else { return };
             let key = keys.entry(name).or_default();
-            match access(id, operation, verb, state[id] == Use::Unknown).filter(|_| single) {
+            match access(id, operation, verb, state[id] == Inclusion::Unknown).filter(|_| single) {
                 Some(access) => key.accesses.push(access),
                 None => key.other = true,
             }
@@ -69,17 +69,17 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, unknown: bool
     };
     let deadline = if unknown { u64::MAX } else { operation.deadline() };
     let began = operation.earliest();
-    let nothing = Access { id, unknown, began, deadline, sees: None, denies: false, writes: None, appends: false };
+    let base = Access { id, unknown, began, deadline, observes: None, denies: false, writes: None, appends: false };
     match (verb, observed) {
-        (Verb::Get { .. }, Answer::Value { value, .. }) => Some(Access { sees: Some(Some(value)), ..nothing }),
-        (Verb::Get { .. }, Answer::Missing) => Some(Access { sees: Some(None), ..nothing }),
-        (Verb::Put { value, .. }, _) => Some(Access { writes: Some(value), ..nothing }),
-        (Verb::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..nothing }),
+        (Verb::Get { .. }, Answer::Value { value, .. }) => Some(Access { observes: Some(Some(value)), ..base }),
+        (Verb::Get { .. }, Answer::Missing) => Some(Access { observes: Some(None), ..base }),
+        (Verb::Put { value, .. }, _) => Some(Access { writes: Some(value), ..base }),
+        (Verb::Append { value, .. }, _) => Some(Access { writes: Some(value), appends: true, ..base }),
         (Verb::Cas { expected, .. }, Answer::NotSwapped { .. }) => {
-            Some(Access { sees: Some(expected.as_ref()), denies: true, ..nothing })
+            Some(Access { observes: Some(expected.as_ref()), denies: true, ..base })
         }
         (Verb::Cas { expected, value, .. }, observed) if unknown || matches!(observed, Answer::Swapped { .. }) => {
-            Some(Access { sees: Some(expected.as_ref()), writes: Some(value), ..nothing })
+            Some(Access { observes: Some(expected.as_ref()), writes: Some(value), ..base })
         }
         _ => None,
     }
@@ -87,16 +87,16 @@ fn access<'h>(id: usize, operation: &'h Operation, verb: &'h Verb, unknown: bool
 
 impl<'h> Key<'h> {
     /// Leaves out unused writes. Returns whether there were any.
-    fn leave_out_unused(&mut self, state: &mut [Use]) -> bool {
+    fn leave_out_unused(&mut self, state: &mut [Inclusion]) -> bool {
         let denials = || self.accesses.iter().filter(|access| access.denies);
         let (denied, denied_until) = (denials().count(), denials().map(|access| access.deadline).max().unwrap_or(0));
         let until = self.until(denied_until);
         let mut uses: BTreeMap<Option<&Data>, usize> = BTreeMap::new();
         for access in self.accesses.iter().filter(|access| !access.denies) {
-            access.sees.into_iter().for_each(|value| *uses.entry(value).or_default() += 1);
+            access.observes.into_iter().for_each(|value| *uses.entry(value).or_default() += 1);
         }
-        let named: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.sees).collect();
-        let mut alike: BTreeMap<(Option<Option<&Data>>, Option<&Data>), usize> = BTreeMap::new();
+        let named: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.observes).collect();
+        let mut equal_writes: BTreeMap<(Option<Option<&Data>>, Option<&Data>), usize> = BTreeMap::new();
         let before = self.accesses.len();
         // The accesses are sorted by their beginning.
         self.accesses.retain(|access| {
@@ -104,14 +104,14 @@ impl<'h> Key<'h> {
             // Values that nobody names are equivalent: each is simply another value.
             let value = Some(value).filter(|value| named.contains(&Some(value)));
             let last = value.map_or(denied_until, |value| until.get(&Some(value)).copied().unwrap_or(denied_until));
-            let most = denied + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
-            let count = alike.entry((access.sees, value)).or_default();
+            let uses_max = denied + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
+            let count = equal_writes.entry((access.observes, value)).or_default();
             *count += 1;
-            let stays = access.began <= last && *count <= most;
-            if !stays {
-                state[access.id] = Use::Out;
+            let is_kept = access.began <= last && *count <= uses_max;
+            if !is_kept {
+                state[access.id] = Inclusion::Out;
             }
-            stays
+            is_kept
         });
         self.accesses.len() < before
     }
@@ -121,7 +121,7 @@ impl<'h> Key<'h> {
     fn until(&self, denied_until: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut until: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {
-            if let Some(value) = access.sees {
+            if let Some(value) = access.observes {
                 let known = if access.unknown || access.denies { 0 } else { access.deadline };
                 let until = until.entry(value).or_insert(denied_until);
                 *until = (*until).max(known);
@@ -130,7 +130,7 @@ impl<'h> Key<'h> {
         loop {
             let mut changed = false;
             for access in self.accesses.iter().filter(|access| access.unknown) {
-                let (Some(value), Some(written)) = (access.sees, access.writes) else { continue };
+                let (Some(value), Some(written)) = (access.observes, access.writes) else { continue };
                 let through = until.get(&Some(written)).copied().unwrap_or(denied_until);
                 let until = until.entry(value).or_insert(denied_until);
                 changed |= *until < through;
@@ -143,19 +143,21 @@ impl<'h> Key<'h> {
     }
 
     /// Only with appends: leaves out writes that are part of no observed value. Returns whether there were any.
-    fn leave_out_appends(&mut self, state: &mut [Use]) -> bool {
-        if self.accesses.iter().any(|access| access.sees.is_some() && access.writes.is_some() || access.denies) {
+    fn leave_out_appends(&mut self, state: &mut [Inclusion]) -> bool {
+        if self.accesses.iter().any(|access| access.observes.is_some() && access.writes.is_some() || access.denies) {
             return false;
         }
-        let reads = || self.accesses.iter().filter(|access| access.sees.is_some());
+        let reads = || self.accesses.iter().filter(|access| access.observes.is_some());
         let last = reads().map(|access| access.deadline).max().unwrap_or(0);
         let seen: BTreeSet<&[u8]> =
-            reads().filter_map(|access| access.sees.flatten()).map(|value| &value.0[..]).collect();
+            reads().filter_map(|access| access.observes.flatten()).map(|value| &value.0[..]).collect();
         // A long value is assumed to contain everything, because searching it would take too long.
         let holds = |value: &[u8], part: &[u8]| {
-            part.is_empty() || value.len() > LONG || value.windows(part.len()).any(|window| window == part)
+            part.is_empty()
+                || value.len() > SEARCHED_BYTES_MAX
+                || value.windows(part.len()).any(|window| window == part)
         };
-        let nobody_looks = reads().next().is_none();
+        let has_no_reads = reads().next().is_none();
         let before = self.accesses.len();
         self.accesses.retain(|access| {
             let Some(written) = access.writes.filter(|_| access.unknown) else { return true };
@@ -164,11 +166,11 @@ impl<'h> Key<'h> {
                 false => seen.iter().any(|value| value.starts_with(&written.0)),
             };
             // An empty append creates a missing key.
-            let stays = !nobody_looks && access.began <= last && (is_seen || access.appends && written.0.is_empty());
-            if !stays {
-                state[access.id] = Use::Out;
+            let is_kept = !has_no_reads && access.began <= last && (is_seen || access.appends && written.0.is_empty());
+            if !is_kept {
+                state[access.id] = Inclusion::Out;
             }
-            stays
+            is_kept
         });
         self.accesses.len() < before
     }

@@ -60,7 +60,7 @@ impl<'a> Interner<'a> {
     }
 }
 
-/// Hashes short byte strings, which most keys and values are, as the number they spell.
+/// Hashes short byte strings, which most keys and values are, by folding their bytes into an integer.
 fn hash(space: u32, bytes: &[u8]) -> u64 {
     let seed = u64::from(space) << 8 | bytes.len() as u64;
     match bytes.len() {
@@ -215,10 +215,10 @@ impl<'a> Values<'a> {
         if !strings.get(first).is_some_and(|string| string[length..].starts_with(suffix)) {
             return Self::junk(key);
         }
-        let alike = strings[first..].partition_point(|string| string[length..].starts_with(suffix));
+        let matching = strings[first..].partition_point(|string| string[length..].starts_with(suffix));
         let (first, length) = ((from + first) as u32, (length + suffix.len()) as u32);
         *self.numbers.entry((key, first, length)).or_insert_with(|| {
-            self.nodes.push(Node { key, from: first, to: first + alike as u32, length });
+            self.nodes.push(Node { key, from: first, to: first + matching as u32, length });
             2 * self.keys + self.nodes.len() as u32 - 1
         })
     }
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_that_no_operation_distinguishes_have_one_number() {
+    fn indistinguishable_values_share_a_number() {
         let mut values = Values::new(1);
         for text in ["ab", "abc", "b"] {
             values.observe(0, text.as_bytes());

@@ -27,7 +27,7 @@ impl Visited {
     /// Whether an equal or better state was visited; if not, stores this one. The sets contain the operations in
     /// effect, those that may end silently, and those that certainly take effect. `hash` covers the certain operations
     /// in effect.
-    pub fn was_here(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
+    pub fn check_and_insert(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
         let position = (event as u64) << 32 | u64::from(state);
         let hash = mix(hash ^ mix(position));
@@ -37,7 +37,7 @@ impl Visited {
                 break;
             }
             let (before, other) = self.chain[at as usize];
-            if other == hash && self.is_as_good(at, position, taken, silent, known) {
+            if other == hash && self.dominates(at, position, taken, silent, known) {
                 return true;
             }
             at = before;
@@ -48,7 +48,7 @@ impl Visited {
 
     /// Whether the stored state has the same certain operations in effect, no other operation in effect that the new
     /// one lacks, and at least the same operations that may end silently.
-    fn is_as_good(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
+    fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.width;
         let words = &self.words[at as usize * size..][..size];
         let (other_taken, other_silent) = words[1..].split_at(self.width);

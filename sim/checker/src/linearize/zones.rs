@@ -8,7 +8,7 @@
 //!
 //! A write with an unknown outcome never ends. If nobody observed its value, it is ignored.
 
-use super::component::{Act, Component, NONE, Part};
+use super::component::{Action, Component, NONE, Part};
 
 /// The write and the reads of one value.
 #[derive(Clone, Copy)]
@@ -27,8 +27,8 @@ struct Cluster {
 /// apply.
 pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>> {
     let clusters = clusters(component)?;
-    if let Err(lonely) = clusters {
-        return Some(Err(vec![component.ops[lonely as usize].id]));
+    if let Err(orphan_read) = clusters {
+        return Some(Err(vec![component.ops[orphan_read as usize].id]));
     }
     let clusters = clusters.ok()?;
     let id = |op: u32| component.ops[op as usize].id;
@@ -73,7 +73,7 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
         }
     }
     sorted.sort_by_key(|(position, _)| *position);
-    Some(Ok(line_up(component, &sorted.into_iter().map(|(_, cluster)| *cluster).collect::<Vec<_>>())))
+    Some(Ok(flatten_clusters(component, &sorted.into_iter().map(|(_, cluster)| *cluster).collect::<Vec<_>>())))
 }
 
 impl Cluster {
@@ -89,7 +89,7 @@ impl Cluster {
 /// Groups the operations by value. The inner error is a read of a value that nobody wrote. Returns `None` if there are
 /// operations other than reads and writes, or two writes of the same value.
 fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
-    if !component.is_cell || component.values.appends() {
+    if !component.is_register || component.values.appends() {
         return None;
     }
     let mut clusters = vec![Cluster::EMPTY; component.values.count()];
@@ -97,11 +97,11 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     let mut initial_read = false;
     let mut unseen = Vec::new();
     for (at, op) in (0u32..).zip(&component.ops) {
-        let Part::Key(_, act) = component.parts[op.parts.0 as usize] else { return None };
-        let (value, write) = match act {
-            Act::Is(value) => (value, false),
-            Act::Put(value) => (value, true),
-            Act::Nothing => continue,
+        let Part::Key(_, action) = component.parts[op.parts.0 as usize] else { return None };
+        let (value, write) = match action {
+            Action::Is(value) => (value, false),
+            Action::Put(value) => (value, true),
+            Action::Nothing => continue,
             _ => return None,
         };
         let cluster = if write && component.values.is_junk(value) {
@@ -129,10 +129,10 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
     if !initial_read {
         clusters[initial] = Cluster::EMPTY;
     }
-    let lonely = |(value, cluster): (usize, &Cluster)| {
+    let orphan_read = |(value, cluster): (usize, &Cluster)| {
         (cluster.reads && cluster.write == NONE && value != initial).then_some(cluster.first)
     };
-    if let Some(read) = clusters.iter().enumerate().find_map(lonely) {
+    if let Some(read) = clusters.iter().enumerate().find_map(orphan_read) {
         return Some(Err(read));
     }
     clusters.extend(unseen);
@@ -140,11 +140,11 @@ fn clusters(component: &Component<'_>) -> Option<Result<Vec<Cluster>, u32>> {
 }
 
 /// The writes and reads of the clusters in order.
-fn line_up(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usize> {
+fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usize> {
     let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
-        if let Some(Part::Key(_, Act::Is(value) | Act::Put(value))) = parts(component, op)
+        if let Some(Part::Key(_, Action::Is(value) | Action::Put(value))) = parts(component, op)
             && !component.values.is_junk(*value)
         {
             position[*value as usize] = at;
@@ -152,7 +152,7 @@ fn line_up(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usize> {
     }
     let mut reads = vec![Vec::new(); clusters.len()];
     for op in &component.ops {
-        if let Part::Key(_, Act::Is(value)) = component.parts[op.parts.0 as usize] {
+        if let Part::Key(_, Action::Is(value)) = component.parts[op.parts.0 as usize] {
             reads[position[value as usize] as usize].push(op.id);
         }
     }

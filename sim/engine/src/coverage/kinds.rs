@@ -46,7 +46,7 @@ kinds! {
     };
     ForwardOutcome { Placed Refused Overloaded Received };
     // Members of simulated clusters have the same configuration and compatible programs, and an empty disk starts only
-    // where it may join. One that joins before the others miss its predecessor is `Taken`, which is rare.
+    // where it may join. A disk that joins before its predecessor has timed out is refused as `Taken`, which is rare.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     Body { Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock };
@@ -71,7 +71,7 @@ kinds! {
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased
     } never { Stranger Impostor OutOfRange UnknownOp };
-    // A leader stops itself for its state only if no majority can agree with it.
+    // A leader stops for a divergent state only if no majority can agree with it.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Thrifty { Off On Auto };
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_variant_has_a_name_and_a_number_of_its_own() {
+    fn variant_names_and_numbers_are_unique() {
         let names: Vec<String> = names().collect();
         let name = |kind: &dyn Kind| names[kind.number().expect("it must occur")].as_str();
         assert_eq!(names.len(), COUNT);

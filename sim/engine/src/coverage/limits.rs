@@ -1,10 +1,10 @@
 //! The limits of numeric settings. Code on either side of a limit is only tested by runs with such values, so a
-//! campaign must meet every one of them.
+//! campaign must cover every one of them.
 
 use crate::scenario::{NODES_MAX, Scenario, fields::Record};
 
-/// A key of a directive, and the values at which its range ends. Where a value cannot be reached in a short run, or
-/// would only keep the cluster from its work, the end is the furthest useful one.
+/// A key of a directive, and its boundary values. If a boundary is unreachable in a short run, or would only block
+/// progress, the most extreme useful value is listed instead.
 type Limits = &'static [(&'static str, &'static [&'static str])];
 
 pub const CLUSTER: Limits = &[
@@ -28,7 +28,7 @@ pub const CLUSTER: Limits = &[
 pub const WORKLOAD: Limits = &[
     ("keys", &["1", "200"]),
     ("in_flight", &["1", "64"]),
-    // Larger than a block of the journal, and than everything that is copied instead of referred to.
+    // Larger than a journal block, and than every threshold below which a payload is copied.
     ("value", &["1", "5000"]),
     ("watches", &["0", "8"]),
     ("lockers", &["0", "16"]),
@@ -59,11 +59,11 @@ pub fn names() -> impl Iterator<Item = String> {
     NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)
 }
 
-/// The numbers of the limits at which a scenario is.
-pub fn met(scenario: &Scenario) -> impl Iterator<Item = usize> {
+/// The numbers of the limits that a scenario covers.
+pub fn covered(scenario: &Scenario) -> impl Iterator<Item = usize> {
     let Scenario { cluster, workload, .. } = scenario;
     let nodes = NODES.iter().map(move |nodes| *nodes == cluster.nodes);
     let cluster = pairs(CLUSTER).map(move |(key, end)| cluster.get(key).as_deref() == Some(end));
     let workload = pairs(WORKLOAD).map(move |(key, end)| workload.get(key).as_deref() == Some(end));
-    nodes.chain(cluster).chain(workload).enumerate().filter(|(_, met)| *met).map(|(number, _)| number)
+    nodes.chain(cluster).chain(workload).enumerate().filter(|(_, covered)| *covered).map(|(number, _)| number)
 }

@@ -1,8 +1,8 @@
-//! Everything that a campaign must meet: what was never met was never tested, however many seeds pass.
+//! Coverage goals of a campaign. A case that no run reaches is untested, however many seeds pass.
 //!
 //! There are situations, marked by `sometimes!` where they are detected; the variants of messages and options
-//! ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that met
-//! each, and `sim covers` fails if one, or a counter, was met in none.
+//! ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach each, and `sim covers`
+//! fails if a goal or a counter is never reached.
 //!
 //! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
 
@@ -50,7 +50,7 @@ marks! {
     HoleFilled = "hole_filled",
     /// A leader has a full window of batches that are not executed.
     WindowFull = "window_full",
-    /// A member delays the execution of a large batch until it has sent and written everything that others wait for.
+    /// A member defers the execution of a large batch until its pending messages and writes are out.
     ExecutesLater = "executes_later",
     /// A leader repairs damaged records on its own disk from its peers.
     LeaderRepaired = "leader_repaired",
@@ -59,7 +59,7 @@ marks! {
     /// Members have stored batches of three views at one index, and then an `Accept` or `Accepted` of an earlier one of
     /// these views arrives there.
     LateAfterThreeViews = "late_after_three_views",
-    /// A member finds both rotten records and unidentified losses at one start.
+    /// A member finds both corrupt records and unidentified losses in one recovery.
     RottenAndLost = "rotten_and_lost",
     /// A disk is damaged while the rest of the core needs a member that has repaired itself.
     RepairedCopyCounts = "repaired_copy_counts",
@@ -103,8 +103,8 @@ marks! {
     TransferWithoutQuorum = "transfer_without_quorum",
     /// A successor leads while the old leader, whose lease would not be over yet, is paused or cannot hear it.
     TransferFromSilenced = "transfer_from_silenced",
-    /// Faults go on, but for so long none has disturbed a healthy core that its members owe every answer, and one of
-    /// them serves a client.
+    /// Faults continue, but a healthy core has been undisturbed long enough to be required to answer, and it serves a
+    /// client.
     ServedBesideFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
@@ -114,7 +114,7 @@ marks! {
     Rebuilt = "rebuilt",
     /// A member that was removed stops.
     MemberLeft = "member_left",
-    /// None of the disks that bootstrapped a cluster of several members is left in it.
+    /// All initial disks of a cluster of several members have been replaced or removed.
     AllInitialMembersLeft = "all_initial_members_left",
     /// Several clients hold permits of a semaphore at once.
     PermitsShared = "permits_shared",
@@ -137,8 +137,8 @@ marks! {
 /// Marks a situation as reached if the condition holds.
 macro_rules! sometimes {
     ($outcome:expr, $mark:ident, $condition:expr) => {{
-        let met: bool = $condition;
-        if met {
+        let covered: bool = $condition;
+        if covered {
             $outcome.marks.insert($crate::coverage::Mark::$mark);
         }
     }};
@@ -150,18 +150,18 @@ const ALL: usize = FIRST_LIMIT + limits::COUNT;
 const FIRST_KIND: usize = Mark::ALL.len();
 const FIRST_LIMIT: usize = FIRST_KIND + kinds::COUNT;
 
-/// The names of everything that a campaign must meet, each with a description.
+/// The name and description of each coverage goal.
 pub fn all() -> impl Iterator<Item = (String, &'static str)> {
     let marks = Mark::ALL.iter().map(|mark| (mark.name().to_string(), mark.about()));
     let kinds = kinds::names().map(|name| (name, "a variant of a message, answer or option"));
     marks.chain(kinds).chain(limits::names().map(|name| (name, "the end of a range")))
 }
 
-/// The situations, variants and limits that a run met.
+/// The situations, variants and limits that a run reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Marks([u64; ALL.div_ceil(64)]);
+pub struct Coverage([u64; ALL.div_ceil(64)]);
 
-impl Marks {
+impl Coverage {
     fn set(&mut self, number: usize) {
         self.0[number / 64] |= 1 << (number % 64);
     }
@@ -199,7 +199,7 @@ impl Marks {
         self.saw(&options.delegate);
         self.saw(&options.participant);
         self.saw(&options.journal.seal);
-        limits::met(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
+        limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
 
     pub fn contains(&self, mark: Mark) -> bool {
@@ -207,24 +207,24 @@ impl Marks {
     }
 }
 
-/// The number of runs that met each situation, variant and limit.
+/// The number of runs that reached each situation, variant and limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MarkCounts([u64; ALL]);
+pub struct CoverageCounts([u64; ALL]);
 
-impl Default for MarkCounts {
+impl Default for CoverageCounts {
     fn default() -> Self {
         Self([0; ALL])
     }
 }
 
-impl MarkCounts {
-    pub fn add(&mut self, marks: &Marks) {
+impl CoverageCounts {
+    pub fn add(&mut self, marks: &Coverage) {
         for (number, runs) in self.0.iter_mut().enumerate() {
             *runs += u64::from(marks.has(number));
         }
     }
 
-    pub fn merge(&mut self, other: &MarkCounts) {
+    pub fn merge(&mut self, other: &CoverageCounts) {
         for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
             *mine += theirs;
         }
@@ -242,22 +242,22 @@ mod tests {
     use iosdb_core::message::ReadMode;
 
     #[test]
-    fn everything_has_a_name_of_its_own_and_is_counted_by_runs() {
+    fn goals_have_unique_names_and_count_once_per_run() {
         let mut names: Vec<String> = all().map(|(name, _)| name).collect();
         assert_eq!(names.len(), ALL);
         names.sort_unstable();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "{names:?}");
-        let (mut one, mut all) = (Marks::default(), Marks::default());
+        let (mut one, mut all) = (Coverage::default(), Coverage::default());
         one.insert(Mark::TwoLeaders);
         one.insert(Mark::TwoLeaders);
         one.saw(&ReadMode::Stale);
         (0..ALL).for_each(|number| all.set(number));
-        let (mut met, mut others) = (MarkCounts::default(), MarkCounts::default());
-        met.add(&one);
+        let (mut covered, mut others) = (CoverageCounts::default(), CoverageCounts::default());
+        covered.add(&one);
         others.add(&all);
-        met.merge(&others);
-        let twice: Vec<String> = met.iter().filter(|(_, runs)| *runs == 2).map(|(name, _)| name).collect();
+        covered.merge(&others);
+        let twice: Vec<String> = covered.iter().filter(|(_, runs)| *runs == 2).map(|(name, _)| name).collect();
         assert_eq!(twice, ["two_leaders", "ReadMode::Stale"]);
-        assert_eq!(met.iter().map(|(_, runs)| runs).sum::<u64>(), ALL as u64 + 2);
+        assert_eq!(covered.iter().map(|(_, runs)| runs).sum::<u64>(), ALL as u64 + 2);
     }
 }

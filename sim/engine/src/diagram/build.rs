@@ -3,12 +3,13 @@
 use super::{
     labels::{Label, family, of_client_note, of_note},
     model::{
-        Answered, Cut, Diagram, End, How, Kind, Lane, Mark, Message, Operation, Span, State, Synced, Verdict, Write,
+        CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
+        Verdict, Write, WriteStatus,
     },
 };
 use crate::{
     outcome::{Outcome, against_expectation},
-    scenario::{Action, End as Who, MessageKind, Scenario, Target, faults::Slow},
+    scenario::{Action, Endpoint, MessageKind, Scenario, Target, faults::Slow},
     world::{
         network::BlockId,
         scheduled::IncarnationNumber,
@@ -26,7 +27,7 @@ const TEXT_MAX: usize = 240;
 pub struct Builder {
     nodes: u8,
     diagram: Diagram,
-    /// Messages with copies that are still under way.
+    /// Messages with copies still in flight.
     in_flight: BTreeMap<MessageId, InFlight>,
     kinds: BTreeMap<MessageKind, usize>,
     views: Vec<View>,
@@ -61,7 +62,7 @@ struct OpenCut {
 struct MemberState {
     down: Option<(u64, String)>,
     follows: Option<(u64, View)>,
-    stands: Option<(u64, View)>,
+    candidate: Option<(u64, View)>,
     leads: Option<(u64, View)>,
 }
 
@@ -71,7 +72,7 @@ impl Builder {
         let (nodes, clients) = (scenario.cluster.nodes, scenario.cluster.clients);
         let lane = |name: String, client| Lane { name, client };
         let members = (0..nodes).map(|node| lane(NodeId(node).to_string(), false));
-        let unborn = || MemberState { down: Some((0, "not started yet".to_string())), ..MemberState::default() };
+        let not_started = || MemberState { down: Some((0, "not started yet".to_string())), ..MemberState::default() };
         Self {
             nodes,
             diagram: Diagram {
@@ -103,7 +104,7 @@ impl Builder {
             in_flight: BTreeMap::new(),
             kinds: BTreeMap::new(),
             views: Vec::new(),
-            members: (0..nodes).map(|_| unborn()).collect(),
+            members: (0..nodes).map(|_| not_started()).collect(),
             paused: BTreeMap::new(),
             writes: BTreeMap::new(),
             operations: BTreeMap::new(),
@@ -152,26 +153,26 @@ impl Builder {
         let end = outcome.violation.as_ref().map_or(outcome.ended, |violation| violation.time.max(outcome.ended)).0;
         for message in std::mem::take(&mut self.in_flight).into_values() {
             let ends = &mut self.diagram.messages[message.position].ends;
-            let flying = End { at: end, how: How::Flying, held: message.held.first().copied(), why: None };
+            let flying = CopyEnd { at: end, how: CopyOutcome::Flying, held: message.held.first().copied(), why: None };
             ends.resize(ends.len() + usize::from(message.copies), flying);
         }
         for node in 0..self.nodes {
             self.end_states(end, NodeId(node));
             if let Some((from, text)) = self.members[usize::from(node)].down.take() {
-                self.span(node, State::Down, (from, end), text, None);
+                self.span(node, LaneState::Down, (from, end), text, None);
             }
         }
         for lane in std::mem::take(&mut self.paused) {
-            self.span(lane.0, State::Paused, (lane.1, end), "paused".to_string(), None);
+            self.span(lane.0, LaneState::Paused, (lane.1, end), "paused".to_string(), None);
         }
         for node in 0..self.nodes {
             for disk in [false, true] {
-                self.no_longer_slow(end, NodeId(node), disk);
+                self.end_slowdown(end, NodeId(node), disk);
             }
         }
         self.close_cuts(end, |_| true);
-        self.diagram.writes.iter_mut().filter(|write| write.how == Synced::Open).for_each(|write| write.to = end);
-        self.diagram.operations.iter_mut().filter(|one| one.how == Answered::Open).for_each(|one| one.to = end);
+        self.diagram.writes.iter_mut().filter(|write| write.how == WriteStatus::Open).for_each(|write| write.to = end);
+        self.diagram.operations.iter_mut().filter(|one| one.how == OperationStatus::Open).for_each(|one| one.to = end);
         self.diagram.ended = end;
         self.diagram.shown = (0, end);
         self.diagram.verdict = verdict(scenario, outcome);
@@ -180,10 +181,10 @@ impl Builder {
         self.diagram
     }
 
-    fn lane(&self, end: Who) -> u8 {
+    fn lane(&self, end: Endpoint) -> u8 {
         match end {
-            Who::Node(node) => node.0,
-            Who::Client(client) => self.nodes + client,
+            Endpoint::Node(node) => node.0,
+            Endpoint::Client(client) => self.nodes + client,
         }
     }
 
@@ -223,7 +224,7 @@ impl Builder {
                     view: subject.view.map(|view| self.view(view)),
                     index: subject.index.map(|index| index.0),
                     sent: at,
-                    text: clipped(text),
+                    text: truncated(text),
                     ends: Vec::new(),
                 };
                 self.diagram.messages.push(message);
@@ -239,17 +240,19 @@ impl Builder {
                     message.held.push(at);
                 }
             }
-            TraceEvent::Delivered { message_id } => self.copy_ends(*message_id, at, How::Taken, None),
-            TraceEvent::Lost { message_id, why } => self.copy_ends(*message_id, at, How::Lost, Some(why.to_string())),
+            TraceEvent::Delivered { message_id } => self.copy_ends(*message_id, at, CopyOutcome::Taken, None),
+            TraceEvent::Lost { message_id, why } => {
+                self.copy_ends(*message_id, at, CopyOutcome::Lost, Some(why.to_string()))
+            }
             other => unreachable!("{other:?} is about no message"),
         }
     }
 
     /// One copy of a message has arrived or was lost.
-    fn copy_ends(&mut self, id: MessageId, at: u64, how: How, why: Option<String>) {
+    fn copy_ends(&mut self, id: MessageId, at: u64, how: CopyOutcome, why: Option<String>) {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
         let held = if message.held.is_empty() { None } else { Some(message.held.remove(0)) };
-        self.diagram.messages[message.position].ends.push(End { at, how, held, why });
+        self.diagram.messages[message.position].ends.push(CopyEnd { at, how, held, why });
         message.copies -= 1;
         if message.copies == 0 {
             self.in_flight.remove(&id);
@@ -266,12 +269,12 @@ impl Builder {
                     _ => None,
                 });
                 self.writes.insert((*node, *incarnation, *op), self.diagram.writes.len());
-                let (lane, text) = (node.0, clipped(&text));
-                self.diagram.writes.push(Write { lane, from: at, to: at, how: Synced::Open, text, index });
+                let (lane, text) = (node.0, truncated(&text));
+                self.diagram.writes.push(Write { lane, from: at, to: at, how: WriteStatus::Open, text, index });
                 return;
             }
-            TraceEvent::Synced { node, incarnation, op } => ((*node, *incarnation, *op), Synced::Durable),
-            TraceEvent::SyncFailed { node, incarnation, op, .. } => ((*node, *incarnation, *op), Synced::Failed),
+            TraceEvent::Synced { node, incarnation, op } => ((*node, *incarnation, *op), WriteStatus::Durable),
+            TraceEvent::SyncFailed { node, incarnation, op, .. } => ((*node, *incarnation, *op), WriteStatus::Failed),
             other => unreachable!("{other:?} is about no disk"),
         };
         if let Some(position) = self.writes.remove(&key) {
@@ -289,9 +292,9 @@ impl Builder {
                     number: *number,
                     from: at,
                     to: at,
-                    asked: clipped(request),
+                    asked: truncated(request),
                     answer: "the run ended first".to_string(),
-                    how: Answered::Open,
+                    how: OperationStatus::Open,
                 });
             }
             TraceEvent::Ended { client, number, outcome, why } => {
@@ -299,11 +302,11 @@ impl Builder {
                 let operation = &mut self.diagram.operations[position];
                 let reply = Reply(outcome).to_string();
                 operation.to = at;
-                operation.answer = clipped(&why.iter().fold(reply, |text, why| format!("{text}: {why}")));
+                operation.answer = truncated(&why.iter().fold(reply, |text, why| format!("{text}: {why}")));
                 operation.how = match outcome {
-                    Answer::Done { .. } => Answered::Done,
-                    Answer::NotDone => Answered::Refused,
-                    Answer::Unknown => Answered::Unknown,
+                    Answer::Done { .. } => OperationStatus::Done,
+                    Answer::NotDone => OperationStatus::Refused,
+                    Answer::Unknown => OperationStatus::Unknown,
                 };
             }
             other => unreachable!("{other:?} is not an operation"),
@@ -314,7 +317,7 @@ impl Builder {
         let (node, text) = match event {
             TraceEvent::Started { node, incarnation } => {
                 if let Some((from, text)) = self.members[usize::from(node.0)].down.take() {
-                    self.span(node.0, State::Down, (from, at), text, None);
+                    self.span(node.0, LaneState::Down, (from, at), text, None);
                 }
                 return self.plain(at, Some(node.0), "starts", 1, format!("start number {incarnation}"));
             }
@@ -329,7 +332,7 @@ impl Builder {
         for (key, position) in std::mem::take(&mut self.writes) {
             if key.0 == node {
                 let write = &mut self.diagram.writes[position];
-                (write.to, write.how) = (at, Synced::UnsyncedWrite);
+                (write.to, write.how) = (at, WriteStatus::UnsyncedWrite);
             } else {
                 self.writes.insert(key, position);
             }
@@ -341,9 +344,9 @@ impl Builder {
     fn end_states(&mut self, at: u64, node: NodeId) {
         let member = &mut self.members[usize::from(node.0)];
         let ended = [
-            (State::Follows, member.follows.take(), "has promised"),
-            (State::Stands, member.stands.take(), "candidate for"),
-            (State::Leads, member.leads.take(), "leads"),
+            (LaneState::Follows, member.follows.take(), "has promised"),
+            (LaneState::Stands, member.candidate.take(), "candidate for"),
+            (LaneState::Leads, member.leads.take(), "leads"),
         ];
         for (state, span, text) in ended {
             if let Some((from, view)) = span {
@@ -355,7 +358,7 @@ impl Builder {
 
     fn resumed(&mut self, at: u64, lane: u8) {
         if let Some(from) = self.paused.remove(&lane) {
-            self.span(lane, State::Paused, (from, at), "paused".to_string(), None);
+            self.span(lane, LaneState::Paused, (from, at), "paused".to_string(), None);
         }
     }
 
@@ -371,29 +374,29 @@ impl Builder {
         let changes = follows.filter(|view| member.follows.is_none_or(|(_, before)| before != *view));
         if let Some(view) = changes {
             let before = member.follows.replace((at, view));
-            let stood = member.stands.take_if(|(_, stood)| *stood != view);
-            self.state_over(at, node, State::Follows, before, "has promised");
-            self.state_over(at, node, State::Stands, stood, "candidate for");
+            let candidacy = member.candidate.take_if(|(_, candidacy)| *candidacy != view);
+            self.end_state(at, node, LaneState::Follows, before, "has promised");
+            self.end_state(at, node, LaneState::Stands, candidacy, "candidate for");
         }
         let member = &mut self.members[usize::from(node.0)];
         match note {
-            Note::Candidate { view } => member.stands = Some((at, *view)),
+            Note::Candidate { view } => member.candidate = Some((at, *view)),
             Note::Leading { view, .. } => {
-                let stood = member.stands.take();
+                let candidacy = member.candidate.take();
                 member.leads = Some((at, *view));
-                self.state_over(at, node, State::Stands, stood, "candidate for");
+                self.end_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
             Note::SteppedDown { view, .. } => {
                 let led = member.leads.take_if(|(_, led)| led == view);
-                let stood = member.stands.take_if(|(_, stood)| stood == view);
-                self.state_over(at, node, State::Leads, led, "leads");
-                self.state_over(at, node, State::Stands, stood, "candidate for");
+                let candidacy = member.candidate.take_if(|(_, candidacy)| candidacy == view);
+                self.end_state(at, node, LaneState::Leads, led, "leads");
+                self.end_state(at, node, LaneState::Stands, candidacy, "candidate for");
             }
             _ => {}
         }
     }
 
-    fn state_over(&mut self, at: u64, node: NodeId, state: State, span: Option<(u64, View)>, text: &str) {
+    fn end_state(&mut self, at: u64, node: NodeId, state: LaneState, span: Option<(u64, View)>, text: &str) {
         if let Some((from, view)) = span {
             let number = self.view(view);
             self.span(node.0, state, (from, at), format!("{text} {view}"), Some(number));
@@ -403,7 +406,7 @@ impl Builder {
     fn fault(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::Acted { action, it, .. } => {
-                self.plan = clipped(&action.to_string());
+                self.plan = truncated(&action.to_string());
                 let lane = match action {
                     // Client operations are drawn separately.
                     Action::Client { .. } => return,
@@ -432,13 +435,13 @@ impl Builder {
                     cut.links.iter().all(|(a, b)| *a >= members || *b >= members || works(*a) && works(*b))
                 });
                 for (node, disk) in nodes.iter().flat_map(|node| [(node, false), (node, true)]) {
-                    self.no_longer_slow(at, node, disk);
+                    self.end_slowdown(at, node, disk);
                 }
                 self.plain(at, None, "healed", 1, event.to_string());
             }
             TraceEvent::Slowed { node, what, by } => {
                 let disk = *what == Slow::Disk;
-                self.no_longer_slow(at, *node, disk);
+                self.end_slowdown(at, *node, disk);
                 if *by != Length::ZERO {
                     self.slow.insert((*node, disk), (at, *by));
                 }
@@ -469,10 +472,10 @@ impl Builder {
         }
     }
 
-    fn no_longer_slow(&mut self, at: u64, node: NodeId, disk: bool) {
+    fn end_slowdown(&mut self, at: u64, node: NodeId, disk: bool) {
         if let Some((from, by)) = self.slow.remove(&(node, disk)) {
             let text = format!("{} slower by {by}", if disk { "disk" } else { "links" });
-            self.span(node.0, State::Slow, (from, at), text, None);
+            self.span(node.0, LaneState::Slow, (from, at), text, None);
         }
     }
 
@@ -494,11 +497,11 @@ impl Builder {
     fn mark(&mut self, at: u64, lane: Option<u8>, label: Label) {
         let Label { what, rank, text, index, view } = label;
         let view = view.map(|view| self.view(view));
-        let (text, index) = (clipped(text.trim()), index.map(|index| index.0));
+        let (text, index) = (truncated(text.trim()), index.map(|index| index.0));
         self.diagram.marks.push(Mark { lane, at, what, rank, text, index, view });
     }
 
-    fn span(&mut self, lane: u8, what: State, (from, to): (u64, u64), text: String, view: Option<usize>) {
+    fn span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
         self.diagram.spans.push(Span { lane, what, from, to, text, view });
     }
 }
@@ -543,7 +546,7 @@ fn story(text: &str) -> Vec<String> {
 }
 
 /// Truncates texts of entries and snapshots, which may be arbitrarily long.
-fn clipped(text: &str) -> String {
+fn truncated(text: &str) -> String {
     match text.char_indices().nth(TEXT_MAX) {
         Some((end, _)) => format!("{} … and {} characters more", &text[..end], text[end..].chars().count()),
         None => text.to_string(),

@@ -52,7 +52,7 @@ impl Default for Window {
 pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, window: Window) -> (Diagram, Outcome) {
     let (builder, outcome) = world.listen(scenario, Builder::new(name, text, scenario), Builder::take);
     let mut diagram = builder.finish(scenario, &outcome);
-    cut_down(&mut diagram, window);
+    trim_to_window(&mut diagram, window);
     (diagram, outcome)
 }
 
@@ -73,12 +73,12 @@ pub fn diagram_of_steps(
     let violation = finding.map(|(_, (oracle, text))| Violation { oracle, time: ended, text });
     let outcome = Outcome { events: trace.len() as u64, ended, violation, ..Outcome::default() };
     let mut diagram = builder.finish(&scenario, &outcome);
-    cut_down(&mut diagram, window);
+    trim_to_window(&mut diagram, window);
     Ok(diagram)
 }
 
 /// Removes everything outside the window, and everything that exceeds its limit.
-fn cut_down(diagram: &mut Diagram, window: Window) {
+fn trim_to_window(diagram: &mut Diagram, window: Window) {
     let whole = diagram.size();
     let (mut from, to) = (window.from, window.to.min(diagram.ended));
     keep(diagram, from, to);
@@ -131,7 +131,7 @@ pub fn html(diagram: &Diagram) -> String {
     let data = serde_json::to_string(diagram).expect("a diagram has no keys but strings");
     let parts = [
         ("/*STYLE*/", include_str!("page.css").to_string()),
-        ("/*DATA*/", inert(&data)),
+        ("/*DATA*/", escape_markup(&data)),
         ("/*SCRIPT*/", include_str!("page.js").to_string()),
     ];
     // A single pass from front to back, so that a placeholder inside an inserted part is not replaced.
@@ -147,6 +147,6 @@ pub fn html(diagram: &Diagram) -> String {
 }
 
 /// Escapes JSON so that an HTML parser finds no markup in it.
-fn inert(json: &str) -> String {
+fn escape_markup(json: &str) -> String {
     json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026")
 }

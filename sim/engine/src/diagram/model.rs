@@ -87,15 +87,15 @@ pub struct Message {
     pub sent: u64,
     pub text: String,
     /// The outcome of each copy.
-    pub ends: Vec<End>,
+    pub ends: Vec<CopyEnd>,
 }
 
 /// The outcome of one copy of a message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct End {
-    /// The time; the end of the run if the copy was still under way.
+pub struct CopyEnd {
+    /// The time; the end of the run if the copy was still in flight.
     pub at: u64,
-    pub how: How,
+    pub how: CopyOutcome,
     /// The time since which it waited for a paused receiver.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
@@ -106,11 +106,11 @@ pub struct End {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum How {
+pub enum CopyOutcome {
     /// Processed by its receiver.
     Taken,
     Lost,
-    /// Still under way when the run ended.
+    /// Still in flight when the run ended.
     Flying,
 }
 
@@ -118,7 +118,7 @@ pub enum How {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Span {
     pub lane: u8,
-    pub what: State,
+    pub what: LaneState,
     pub from: u64,
     pub to: u64,
     pub text: String,
@@ -129,7 +129,7 @@ pub struct Span {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum LaneState {
     Down,
     /// Takes no input.
     Paused,
@@ -170,7 +170,7 @@ pub struct Write {
     pub from: u64,
     /// The time of its end.
     pub to: u64,
-    pub how: Synced,
+    pub how: WriteStatus,
     /// The journal facts that it contains.
     pub text: String,
     /// The first log index that it is about.
@@ -180,7 +180,7 @@ pub struct Write {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Synced {
+pub enum WriteStatus {
     Durable,
     Failed,
     /// The member went down before the operation was done, so its writes may be lost.
@@ -200,12 +200,12 @@ pub struct Operation {
     pub to: u64,
     pub asked: String,
     pub answer: String,
-    pub how: Answered,
+    pub how: OperationStatus,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Answered {
+pub enum OperationStatus {
     Done,
     /// Certainly not done.
     Refused,
@@ -256,17 +256,17 @@ pub struct Counts {
 impl Diagram {
     pub fn counts(&self) -> Counts {
         let ends = || self.messages.iter().flat_map(|message| &message.ends);
-        let spans = |what: State| self.spans.iter().filter(|span| span.what == what).count();
+        let spans = |what: LaneState| self.spans.iter().filter(|span| span.what == what).count();
         Counts {
             lanes: self.lanes.len(),
             arrows: ends().count(),
-            crosses: ends().filter(|end| end.how == How::Lost).count(),
-            downs: spans(State::Down),
-            pauses: spans(State::Paused),
-            leaders: spans(State::Leads),
+            crosses: ends().filter(|end| end.how == CopyOutcome::Lost).count(),
+            downs: spans(LaneState::Down),
+            pauses: spans(LaneState::Paused),
+            leaders: spans(LaneState::Leads),
             cuts: self.cuts.len(),
             writes: self.writes.len(),
-            durable: self.writes.iter().filter(|write| write.how == Synced::Durable).count(),
+            durable: self.writes.iter().filter(|write| write.how == WriteStatus::Durable).count(),
             marks: self.marks.len(),
             operations: self.operations.len(),
             violations: usize::from(self.verdict.time.is_some()),

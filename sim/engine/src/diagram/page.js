@@ -155,11 +155,11 @@ function rebuild() {
     height.push(height[height.length - 1] + step);
   }
   knots = { at, height, whole: Math.max(height[height.length - 1], 1) };
-  place();
+  layOut();
   find();
 }
 
-function place() {
+function layOut() {
   for (const item of messages) {
     item.y = toY(item.at);
     item.it.ends.forEach((end, n) => {
@@ -204,7 +204,7 @@ function clampView() {
 }
 
 /// Applies a change that affects heights, and keeps the centre of the view in place.
-function keeping(change) {
+function keepCentre(change) {
   const middle = (height + TOP) / 2;
   const time = knots ? toTime((middle - TOP + state.scroll) / state.zoom) : BEGIN;
   change();
@@ -329,7 +329,7 @@ const inSight = (from, to) => screen(to) >= TOP - 20 && screen(from) <= height +
 // Labels never overlap: each one reserves grid cells, and a label whose cells are taken is not drawn.
 const GRID = 512;
 let taken = new Uint8Array(0);
-function room(x, y, length) {
+function reserveLabel(x, y, length) {
   const row = Math.round(y / 12), first = Math.max(Math.floor(x / 16), 0);
   const last = Math.min(Math.floor((x + length) / 16), GRID - 1);
   if (row < 0 || (row + 1) * GRID > taken.length) return false;
@@ -404,7 +404,7 @@ function drawCuts() {
     pen.stroke();
     // A cut is labelled at its beginning with the plan line that caused it.
     const y = Math.min(TOP + 14, bottom - 2);
-    if (top < TOP && bottom > TOP + 10 && room(GUTTER + 4, y, item.it.text.length * 6.4)) {
+    if (top < TOP && bottom > TOP + 10 && reserveLabel(GUTTER + 4, y, item.it.text.length * 6.4)) {
       labels.push([item.it.text, GUTTER + 4, y, colour.cut, BOLD]);
     }
     visible.push([item, x - 2, Math.max(top, TOP), x + 2, Math.min(bottom, height)]);
@@ -474,7 +474,7 @@ function drawSpan(item, x, y, h) {
     // The label stays visible when the beginning of a long leadership is scrolled out of view.
     if (size > 30 && y < TOP) {
       const at = Math.min(Math.max(y + 14, TOP + 16), y + h - 6), words = "leads " + data.views[view];
-      if (room(x + 14, at, words.length * 6.6)) labels.push([words, x + 14, at, viewColour(view), BOLD]);
+      if (reserveLabel(x + 14, at, words.length * 6.6)) labels.push([words, x + 14, at, viewColour(view), BOLD]);
     }
   } else if (what === "slow") {
     pen.strokeStyle = colour.pause;
@@ -498,7 +498,7 @@ function drawSpan(item, x, y, h) {
     pen.strokeRect(x - half, y, w, h);
     const at = Math.min(Math.max(y + 14, TOP + 16), y + h - 4);
     const unborn = text === "not started yet" && laneWidth() < 170;
-    if (size > 16 && !unborn && (down || y < TOP) && room(x + half + 4, at, text.length * 6.2)) {
+    if (size > 16 && !unborn && (down || y < TOP) && reserveLabel(x + half + 4, at, text.length * 6.2)) {
       labels.push([text, x + half + 4, at, down ? colour.quiet : colour.pause, BOLD]);
     }
   }
@@ -582,7 +582,7 @@ function nameArrow(item, x1, y1, x2, y2) {
   if (length < size + 26 || Math.abs(y2 - y1) > length * 0.8) return;
   const share = Math.min(0.5, (size / 2 + 22) / length);
   const x = x2 - (x2 - x1) * share, y = y2 - (y2 - y1) * share;
-  if (!room(x - size / 2, y - 4, size)) return;
+  if (!reserveLabel(x - size / 2, y - 4, size)) return;
   pen.save();
   pen.translate(x, y);
   pen.rotate(Math.atan2(y2 - y1, x2 - x1) + (x2 < x1 ? Math.PI : 0));
@@ -673,7 +673,7 @@ function labelMark(item, x, y, margin, fill) {
   const { what, rank, text } = item.it, font = rank === 1 ? BOLD : FONT;
   const said = what === "plan" || what === "healed" ? text : item.label;
   const short = said.length > 46 ? said.slice(0, 45) + "…" : said, at = x + (margin ? 10 : 12);
-  if (room(at, y, short.length * 5.9)) labels.push([short, at, y + 4, fill, font]);
+  if (reserveLabel(at, y, short.length * 5.9)) labels.push([short, at, y + 4, fill, font]);
 }
 
 function drawOperations() {
@@ -698,8 +698,8 @@ function drawOperations() {
     const cap = Math.max(Math.floor((laneWidth() * 0.6) / 5.8), 10);
     const short = (text) => text.length > cap ? text.slice(0, cap - 1) + "…" : text;
     const at = x + 8;
-    if (room(at, y + 4, short(asked).length * 5.9)) labels.push([short(asked), at, y + 8, colour.ink, FONT]);
-    if (h > 18 && how !== "open" && room(at, y + h - 4, short(answer).length * 5.9)) {
+    if (reserveLabel(at, y + 4, short(asked).length * 5.9)) labels.push([short(asked), at, y + 8, colour.ink, FONT]);
+    if (h > 18 && how !== "open" && reserveLabel(at, y + h - 4, short(answer).length * 5.9)) {
       labels.push([short(answer), at, y + h, colour[paint[how]], FONT]);
     }
   }
@@ -725,7 +725,7 @@ function drawViolation() {
   pen.font = BOLD;
   pen.fillStyle = "#fff";
   pen.fillText(text, width - size - 1, y - 7);
-  room(width - size - 8, y - 8, size);
+  reserveLabel(width - size - 8, y - 8, size);
   visible.push([{ sort: "violation", it: data.verdict, at: time, until: time, lanes: [] }, 0, y, width, y]);
 }
 
@@ -766,7 +766,7 @@ function drawHead() {
 /// An overview of the whole run: leaders, members that were down, activity, and the position of the view.
 function drawOverview() {
   const ink = overview.getContext("2d"), tall = (y) => 6 + y / knots.whole * (height - 12);
-  if (!glance) drawGlance(glance = glancePicture, tall);
+  if (!glance) drawOverviewBase(glance = glancePicture, tall);
   ink.clearRect(0, 0, 64, height);
   ink.drawImage(glance, 0, 0, 64, height);
   const top = tall(Math.max(state.scroll / state.zoom, 0));
@@ -778,7 +778,7 @@ function drawOverview() {
 
 /// The part of the overview that only changes with the filters.
 const glancePicture = document.createElement("canvas");
-function drawGlance(picture, tall) {
+function drawOverviewBase(picture, tall) {
   const ink = picture.getContext("2d");
   if (picture.width !== overview.width) picture.width = overview.width;
   if (picture.height !== overview.height) picture.height = overview.height;
@@ -927,7 +927,7 @@ function filter(parent, name, text, on, change, swatch) {
   box.checked = on;
   if (swatch) element("i", "", label).style.setProperty("--swatch", `var(--${swatch})`);
   label.append(text);
-  box.addEventListener("change", () => act("filter", () => keeping(() => change(box.checked))));
+  box.addEventListener("change", () => act("filter", () => keepCentre(() => change(box.checked))));
 }
 
 function setUp() {
@@ -981,7 +981,7 @@ function setUp() {
 }
 
 function toggleEven() {
-  keeping(() => { state.even = !state.even; });
+  keepCentre(() => { state.even = !state.even; });
   byId("even").setAttribute("aria-pressed", String(state.even));
 }
 
@@ -1110,7 +1110,7 @@ function selfTest() {
   };
   const fitted = [];
   for (const even of [true, false]) {
-    settle("filter", () => keeping(() => { everything(true); state.even = even; }));
+    settle("filter", () => keepCentre(() => { everything(true); state.even = even; }));
     settle("zoom", fit);
     fitted.push({ ...drawn });
   }
@@ -1118,10 +1118,10 @@ function selfTest() {
   const times = (name, change) => median(Array.from({ length: 15 }, (_, n) => settle(name, () => change(n))));
   const measured = {};
   state.even = true;
-  settle("filter", () => keeping(() => {}));
+  settle("filter", () => keepCentre(() => {}));
   settle("zoom", fit);
   measured.zoom = times("zoom", (n) => zoomBy(n % 2 ? 1.3 : 1 / 1.3, height / 2));
-  measured.filter = times("filter", (n) => keeping(() => { state.families.heartbeat = n % 2 === 0; }));
+  measured.filter = times("filter", (n) => keepCentre(() => { state.families.heartbeat = n % 2 === 0; }));
   measured.search = times("search", (n) => search(n % 2 ? "accept" : "#3"));
   clear();
   measured.pan = times("pan", (n) => { state.scroll += n % 2 ? 90 : -90; clampView(); });

@@ -1,7 +1,7 @@
 //! Tests of the diagram: its data matches the run, the page is safe HTML, and its size is limited.
 
 use super::{
-    model::{Diagram, How, State},
+    model::{CopyOutcome, Diagram, LaneState},
     *,
 };
 use crate::{
@@ -31,7 +31,7 @@ fn drawn(text: &str, window: Window) -> Diagram {
 }
 
 #[test]
-fn every_message_is_taken_lost_or_still_on_its_way() {
+fn every_message_is_delivered_lost_or_in_flight() {
     for seed in 0..8 {
         let scenario = generate(Profile::Swarm, seed);
         let (counts, outcome) = World::default().listen(&scenario, [0; 3], |counts, _, event| match event {
@@ -44,7 +44,7 @@ fn every_message_is_taken_lost_or_still_on_its_way() {
             diagram(&mut World::default(), "", "", &scenario, Window { most: usize::MAX, ..Window::default() });
         assert_eq!(outcome, again, "seed {seed}: drawing changes nothing");
         let ends = |how| diagram.messages.iter().flat_map(|one| &one.ends).filter(|end| end.how == how).count();
-        assert_eq!([diagram.messages.len(), ends(How::Taken), ends(How::Lost)], counts, "seed {seed}");
+        assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
             assert!(!message.ends.is_empty() && message.last() <= diagram.ended, "{message:?}");
             assert!(message.ends.iter().all(|end| end.at >= message.sent), "{message:?}");
@@ -69,9 +69,9 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     for span in &diagram.spans {
         assert!(span.from <= span.to && span.to <= diagram.ended, "{span:?}");
         let beside = |other: &&model::Span| {
-            span.what == State::Down
-                && other.what != State::Down
-                && other.what != State::Slow
+            span.what == LaneState::Down
+                && other.what != LaneState::Down
+                && other.what != LaneState::Slow
                 && other.lane == span.lane
         };
         for other in diagram.spans.iter().filter(beside) {
@@ -93,7 +93,7 @@ fn a_violation_is_shown_with_its_time() {
 }
 
 #[test]
-fn no_value_becomes_markup() {
+fn values_are_escaped_in_html() {
     let diagram = drawn(HOSTILE, Window::default());
     let page = html(&diagram);
     assert!(diagram.operations.iter().any(|operation| operation.asked.contains("</script><!--")));
@@ -109,7 +109,7 @@ fn no_value_becomes_markup() {
 }
 
 #[test]
-fn a_page_is_bounded_and_says_what_is_left_out() {
+fn page_size_is_limited_and_truncation_is_reported() {
     let whole = drawn(HOSTILE, Window::default());
     let few = drawn(HOSTILE, Window { most: 100, ..Window::default() });
     assert!(few.size() <= 100 && few.size() > 50, "{}", few.size());

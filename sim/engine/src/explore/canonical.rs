@@ -5,13 +5,13 @@
 //! - fields in [`DROPPED`] are left out, and most of the journal, whose content the search follows by itself;
 //! - a time is replaced by its relation to the node's clock: past, present or future. That is enough, because time
 //!   passes only in steps that are longer than every timeout;
-//! - a position in the journal is replaced by its distance to what is durable;
-//! - a count of repetitions ends where it stops mattering.
+//! - a journal position is replaced by its distance from the durable position;
+//! - a retry count is capped at the value from which it has no effect.
 //!
 //! A mistake here would hide behaviour. So the search takes samples of merged nodes, feeds the same events to both, and
 //! compares what follows ([`super::search::Search::check`]).
 
-use super::known::FETCHES_MAX;
+use super::tables::FETCHES_MAX;
 use iosdb_core::{Span, Time};
 
 /// Fields that do not decide what a node does, with the reason.
@@ -24,32 +24,32 @@ pub const DROPPED: &[(&str, &str)] = &[
     ("batch_delay", "statistics: how long batches wait for more requests"),
     ("connections", "clients take every answer"),
     ("contact", "only for pre-votes, which always succeed"),
-    ("parted", "only for pre-votes"),
+    ("disconnected_at", "only for pre-votes"),
     ("progress", "only for pre-votes"),
-    ("quiet_since", "only for elections that clients suggest"),
+    ("election_reset_at", "only for elections that clients suggest"),
     ("grants", "only for leases, which are not explored"),
     ("agreed", "only for the bootstrap"),
     ("round", "counts heartbeats, and their answers are not explored"),
     ("grown", "a sum over the whole incarnation, only for snapshots by size, which are off"),
 ];
 /// Fields that only decide what the journal writes. They do not matter once no crash can follow.
-const DROPPED_IF_CALM: &[&str] = &["recorded_commit_index", "promise_ticket"];
+const DROPPED_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
 
-/// The interval between repetitions of a message stops growing after so many of them.
+/// The retransmission backoff stops growing after this many retries.
 const RESENT_MAX: u64 = 4;
-/// From so many stalls on, the transfer of a snapshot may be replaced by another one. Further ones do not matter.
+/// After this many stalls, a snapshot transfer may be replaced by another one. Further stalls have no effect.
 const STALLS_MAX: u64 = 2;
 
-/// Reduces the text of a node whose clock shows `now`. `calm` says that no crash can follow.
-pub fn canonical_form(text: &str, now: Time, calm: bool) -> String {
+/// Reduces the text of a node whose clock shows `now`. `crash_free` means that no crash can follow.
+pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value(&text[start..])]);
     let durable = (number(journal, "synced"), number(journal, "durable"));
-    Reader { now, calm, journal, durable }.reduce(text)
+    Reader { now, crash_free, journal, durable }.reduce(text)
 }
 
 struct Reader<'a> {
     now: Time,
-    calm: bool,
+    crash_free: bool,
     journal: &'a str,
     /// Numbers of the last record and of the last change of the identity that are durable.
     durable: (u64, u64),
@@ -58,7 +58,7 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn reduce(&self, text: &str) -> String {
         let mut canonical_form = String::with_capacity(text.len() / 2);
-        // Everything up to `copied` is in the canonical form, or left out.
+        // The text up to `copied` is already processed.
         let (mut at, mut copied) = (0, 0);
         let bytes = text.as_bytes();
         let is_word = |at: usize| bytes.get(at).is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
@@ -73,31 +73,31 @@ impl Reader<'_> {
             }
             let word = &text[start..at];
             let is_field = bytes[at..].starts_with(b": ");
-            let Some(instead) = self.instead(word, is_field, &text[at..]) else { continue };
+            let Some(replacement_for) = self.replacement_for(word, is_field, &text[at..]) else { continue };
             // Times stand alone; everything else has a value.
             if is_field || word == "Ticket" {
                 at += value(&text[at..]);
             }
             canonical_form.push_str(&text[copied..start]);
-            canonical_form.push_str(&instead);
+            canonical_form.push_str(&replacement_for);
             copied = at;
         }
         canonical_form + &text[copied..]
     }
 
-    /// What a word and its value are replaced by, if not by themselves.
-    fn instead(&self, word: &str, is_field: bool, rest: &str) -> Option<String> {
+    /// The replacement for a word and its value; `None` to keep them.
+    fn replacement_for(&self, word: &str, is_field: bool, rest: &str) -> Option<String> {
         match word {
             "journal" if is_field => {
-                let staged = field(self.journal, "staged").filter(|_| !self.calm);
+                let staged = field(self.journal, "staged").filter(|_| !self.crash_free);
                 Some([field(self.journal, "snapshots"), staged].into_iter().flatten().collect())
             }
-            // Words in the state of a service mean what the service wants.
+            // The state of the service is opaque and is copied verbatim.
             "service" if is_field => Some(rest[..value(rest)].to_string()),
-            "resent" if is_field => Some(up_to(RESENT_MAX, &rest[2..value(rest)])),
-            "stalls" if is_field => Some(up_to(STALLS_MAX, &rest[2..value(rest)])),
+            "resent" if is_field => Some(capped(RESENT_MAX, &rest[2..value(rest)])),
+            "stalls" if is_field => Some(capped(STALLS_MAX, &rest[2..value(rest)])),
             // The number of the latest request for missing entries.
-            "counter" if is_field => Some(up_to(FETCHES_MAX, &rest[2..value(rest)])),
+            "counter" if is_field => Some(capped(FETCHES_MAX, &rest[2..value(rest)])),
             // The length of the log when a snapshot began. Other fields of that name are times, which matter.
             "begun" if is_field && rest[2..value(rest)].trim().parse::<u64>().is_ok() => Some(String::new()),
             "withheld" if is_field => Some(self.withheld(&rest[..value(rest)])),
@@ -106,13 +106,13 @@ impl Reader<'_> {
                 let ahead = |name, durable| number(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
-            _ if is_field && is_dropped(word, self.calm) => Some(String::new()),
+            _ if is_field && is_dropped(word, self.crash_free) => Some(String::new()),
             _ if is_field => None,
             _ => word.parse().ok().map(|Span(time)| format!("{:?}", time.cmp(&self.now.0))),
         }
     }
 
-    /// Messages that wait for the disk. A repeated one adds nothing.
+    /// Reduces the messages that wait for the disk, and drops duplicates.
     fn withheld(&self, text: &str) -> String {
         let mut effects: Vec<&str> = Vec::new();
         let mut canonical_form = String::new();
@@ -130,13 +130,13 @@ impl Reader<'_> {
     }
 }
 
-/// A count that makes no difference from `most` on.
-fn up_to(most: u64, count: &str) -> String {
+/// Caps a count at `most`.
+fn capped(most: u64, count: &str) -> String {
     count.trim().parse().map_or_else(|_| count.to_string(), |count: u64| format!("#{}", count.min(most)))
 }
 
-fn is_dropped(word: &str, calm: bool) -> bool {
-    DROPPED.iter().any(|(name, _)| *name == word) || calm && DROPPED_IF_CALM.contains(&word)
+fn is_dropped(word: &str, crash_free: bool) -> bool {
+    DROPPED.iter().any(|(name, _)| *name == word) || crash_free && DROPPED_IF_CRASH_FREE.contains(&word)
 }
 
 /// The value of the first field with this name.

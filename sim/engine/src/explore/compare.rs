@@ -4,8 +4,8 @@
 //! have equal canonical form again, and they send the same messages, then no later event can tell them apart either.
 
 use super::{
-    known::{Code, Computed, Key, Known},
-    member::{ExploredMember, Surroundings},
+    member::{Environment, ExploredMember},
+    tables::{Computed, EventCode, Key, Tables},
 };
 use std::collections::BTreeSet;
 
@@ -13,23 +13,23 @@ use std::collections::BTreeSet;
 const MESSAGES_MAX: usize = 24;
 
 /// Compares `member` with the one that it was merged into. The error says after which event they differ.
-pub fn compare(known: &Known, into: u32, member: &ExploredMember, around: &Surroundings) -> Result<(), String> {
-    let brief = known.briefs[into as usize];
+pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
+    let summary = tables.summaries[into as usize];
     let own = [
-        brief.next_view.map(Code::stand),
-        brief.takes.then_some(Code::REQUEST),
-        brief.writes.then_some(Code::SYNC),
-        (!member.is_calm()).then_some(Code::crash(true)),
+        summary.next_view.map(EventCode::campaign),
+        summary.accepts_write.then_some(EventCode::REQUEST),
+        summary.writes.then_some(EventCode::SYNC),
+        (!member.is_crash_free()).then_some(EventCode::crash(true)),
     ];
-    let messages = (0..known.messages.len() as u32).filter(|message| known.receiver(*message) == member.position());
+    let messages = (0..tables.messages.len() as u32).filter(|message| tables.receiver(*message) == member.position());
     let messages: Vec<u32> = messages.collect();
     // Each pair receives a different part of them, so that together they cover all messages.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
     let received = messages.iter().skip(into as usize % stride).step_by(stride);
-    let received = received.map(|message| known.receive(into, *message));
+    let received = received.map(|message| tables.receive(into, *message));
     for code in own.into_iter().flatten().chain(received) {
-        let event = known.event(code);
-        let [one, other] = [&known.members[into as usize], member].map(|member| known.results(member, code, around));
+        let event = tables.event(code);
+        let [one, other] = [&tables.members[into as usize], member].map(|member| tables.results(member, code, env));
         if one.len() != other.len() || one.iter().zip(&other).any(|(one, other)| !is_alike(one, other)) {
             let text = format!("{} and a member merged into it differ after {event:?}", member.id());
             return Err(difference(&one, &other).map_or(text.clone(), |difference| format!("{text}: {difference}")));
@@ -38,27 +38,28 @@ pub fn compare(known: &Known, into: u32, member: &ExploredMember, around: &Surro
     Ok(())
 }
 
-/// Checks that messages without effect never have one later. `spent` are the steps in which they were forgotten, in
-/// ascending order. Returns a message that has one.
-pub fn revived(known: &Known, spent: &[Key], around: &Surroundings) -> Option<u32> {
-    let follows = known.follows();
-    let mut open: Vec<(u32, u32)> = spent.iter().map(|key| ((key >> 32) as u32, Code(*key as u32).message())).collect();
+/// Checks that pruned messages have no effect later either. `pruned` holds the steps in which they were pruned, in
+/// ascending order. Returns a message that does have an effect.
+pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Option<u32> {
+    let successors = tables.successors();
+    let mut open: Vec<(u32, u32)> =
+        pruned.iter().map(|key| ((key >> 32) as u32, EventCode(*key as u32).message())).collect();
     let mut seen: BTreeSet<(u32, u32)> = open.iter().copied().collect();
     while let Some((member, message)) = open.pop() {
-        for next in follows.get(&member).into_iter().flatten().filter(|next| **next != member) {
+        for next in successors.get(&member).into_iter().flatten().filter(|next| **next != member) {
             if !seen.insert((*next, message)) {
                 continue;
             }
-            let code = known.receive(*next, message);
-            let is_silent = match known.step(*next, code) {
+            let code = tables.receive(*next, message);
+            let has_no_effect = match tables.step(*next, code) {
                 Some(outcomes) => outcomes.iter().all(|outcome| outcome.next == *next && outcome.sent.is_empty()),
                 None => {
                     let (member, results) =
-                        (&known.members[*next as usize], known.results(&known.members[*next as usize], code, around));
+                        (&tables.members[*next as usize], tables.results(&tables.members[*next as usize], code, env));
                     results.iter().all(|result| result.canonical_form == member.hash() && result.sent.is_empty())
                 }
             };
-            if !is_silent {
+            if !has_no_effect {
                 return Some(message);
             }
             open.push((*next, message));
@@ -77,7 +78,7 @@ fn is_alike(one: &Computed, other: &Computed) -> bool {
     one.canonical_form == other.canonical_form && sent(one) == sent(other)
 }
 
-/// Where two results differ first.
+/// The first difference between two results.
 fn difference(one: &[Computed], other: &[Computed]) -> Option<String> {
     let (one, other) = one.iter().zip(other).find(|(one, other)| !is_alike(one, other))?;
     if one.canonical_form == other.canonical_form {
@@ -85,6 +86,6 @@ fn difference(one: &[Computed], other: &[Computed]) -> Option<String> {
     }
     let (one, other) = (one.member.canonical_form(), other.member.canonical_form());
     let same = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
-    let around = |text: &str| text.get(same.saturating_sub(60)..(same + 40).min(text.len())).map(str::to_string);
-    Some(format!("\"{}\" and \"{}\"", around(&one)?, around(&other)?))
+    let excerpt = |text: &str| text.get(same.saturating_sub(60)..(same + 40).min(text.len())).map(str::to_string);
+    Some(format!("\"{}\" and \"{}\"", excerpt(&one)?, excerpt(&other)?))
 }

@@ -1,4 +1,4 @@
-//! A whole exploration: searches, checks what the search relies on, and names the steps to a broken property.
+//! A complete exploration: runs the search, checks its assumptions, and builds the counterexample for a violation.
 
 use super::{
     member::Finding,
@@ -8,7 +8,7 @@ use super::{
 };
 use std::{collections::BTreeSet, time::Duration};
 
-/// When a search ends even if states are left.
+/// Limits that end a search early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     pub states: u64,
@@ -26,9 +26,9 @@ pub struct Explored {
 
 #[derive(Clone, PartialEq, Debug)]
 pub enum Verdict {
-    /// A property is broken, after these steps. No shorter way leads there.
+    /// These steps violate a property. No shorter path does.
     Broken(Finding, Box<Trail>),
-    /// No state that was seen breaks a property. The numbers say how much was checked of what the search relies on.
+    /// No visited state violates a property. The numbers show how much of the search's assumptions was checked.
     Holds { pairs: usize, forgotten: usize, seconds: f64 },
 }
 

@@ -4,7 +4,7 @@
 
 use iosdb_core::{
     Digest, DiskAction, Index, RamDisk, View,
-    journal::{Fact, Witness},
+    journal::{DurabilityTracker, Fact},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     last: Option<Arc<Performed>>,
-    witness: Witness,
+    witness: DurabilityTracker,
     pub summary: Summary,
 }
 
@@ -22,7 +22,7 @@ struct Performed {
     action: DiskAction,
 }
 
-/// What a restart finds, as far as the protocol is concerned. Equal summaries lead to equal restarts.
+/// The durable protocol state that a restart recovers. Equal summaries lead to equal restarts.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,

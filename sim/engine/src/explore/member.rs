@@ -2,7 +2,7 @@
 //!
 //! An [`ExploredMember`] is a value. An [`Event`] leads from it to its possible next values, together with the messages
 //! sent on the way. The driver is the simplest one: it feeds one input, ends the loop iteration, and starts the disk
-//! operations that the node asks for. Time stands still, except in the events that say otherwise.
+//! operations that the node asks for. The clock advances only in events that state so.
 
 use super::{canonical::canonical_form, disk::Disk, program::Program};
 use crate::{
@@ -18,7 +18,7 @@ use iosdb_core::{
     Change, ConnectionId, Digest, DiskAction, DiskResult, FileId, Incarnation, Index, Input, Node, NodeConfig, NodeId,
     Note, OpId, Output, QuorumSystem, Span, Time, View,
     journal::{Fact, facts},
-    message::{Admin, ClientRequest, Hello, PeerMessage, Standing},
+    message::{Admin, ClientRequest, Hello, PeerMessage, PeerStatus},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -26,12 +26,12 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// When the cluster has been bootstrapped.
+/// The time at which the cluster is bootstrapped.
 pub const START: Time = Time(3_600_000_000_000);
-/// Longer than every timeout together.
+/// Longer than the sum of all timeouts.
 const PAUSE: Span = Span::secs(60);
-/// Maximum number of loop iterations after one input. A node that wants more never comes to rest.
-const TURNS_MAX: usize = 1000;
+/// Maximum number of loop iterations after one input. A node that needs more is in a livelock.
+const ITERATIONS_MAX: usize = 1000;
 
 /// A message and its receiver.
 pub type Sent = (NodeId, PeerMessage);
@@ -47,26 +47,26 @@ pub enum Event {
     /// A message arrives after a pause of the process: timeouts have passed, but no timer has run.
     ReceiveLate { from: NodeId, message: PeerMessage },
     /// The election timer fires, and the pre-vote succeeds for this view.
-    Stand { view: View },
+    Campaign { view: View },
     /// A client sends a write, or an operator asks for the [`Replacement`].
     Request,
     /// The disk completes every operation in progress, and those that follow from them.
     Sync,
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
     Crash {
-        /// Whether this is the last crash of all.
+        /// Whether this is the last crash of the path.
         last: bool,
     },
     /// Another member has started again, in this incarnation.
     Restarted {
         peer: NodeId,
         incarnation: Incarnation,
-        /// Whether that was the last crash of all.
+        /// Whether that was the last crash of the path.
         last: bool,
     },
 }
 
-/// Facts about a member that others may rely on for ever, even after it crashes.
+/// Facts about a member that others may rely on permanently, even after a crash.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Record {
     /// Every acceptance that was ever durable here.
@@ -76,12 +76,12 @@ pub struct Record {
     /// The hash of the state after each index that was ever executed here.
     pub executed: BTreeMap<Index, u64>,
     /// The highest view that it has promised to others.
-    pub bound: Option<View>,
+    pub highest_promise: Option<View>,
 }
 
 /// Data that all members share.
 #[derive(Clone, Debug)]
-pub struct Surroundings {
+pub struct Environment {
     pub configs: Vec<NodeConfig>,
     /// The last `Hello` that each member sent in its first incarnation.
     pub hellos: Vec<Hello>,
@@ -91,12 +91,12 @@ pub struct Surroundings {
     pub replacement: Option<Replacement>,
 }
 
-/// The change of the members that an operator asks of n0, instead of a write at index 1.
+/// The membership change that an operator requests from n0, instead of a write at index 1.
 #[derive(Clone, Debug)]
 pub struct Replacement {
     pub change: Change,
-    /// The new member, and its report that it waits for a vote.
-    pub report: (NodeId, Standing),
+    /// The new member, and its report that it is ready for promotion to voter.
+    pub report: (NodeId, PeerStatus),
 }
 
 /// A member between two inputs.
@@ -114,9 +114,9 @@ pub struct ExploredMember {
     /// Whether it leads and takes requests.
     pub open: bool,
     /// Whether no crash will follow. Then every disk operation is completed at once, and nobody reads the disk again.
-    calm: bool,
+    crash_free: bool,
     /// The last view in which it became a candidate since its start.
-    pub opened: View,
+    pub candidate_view: View,
     pre_vote: Option<View>,
     pub finding: Option<Finding>,
     /// Its trace events, if they are recorded.
@@ -124,7 +124,7 @@ pub struct ExploredMember {
 }
 
 impl ExploredMember {
-    /// Opens a member on its disk, and connects it to all others. It says hello when its disk is ready.
+    /// Opens a member on its disk, and connects it to all others. It sends `Hello` when its disk is ready.
     pub fn open(
         config: &NodeConfig,
         program: &Program,
@@ -143,8 +143,8 @@ impl ExploredMember {
             record,
             leads: false,
             open: false,
-            calm: false,
-            opened: View::ZERO,
+            crash_free: false,
+            candidate_view: View::ZERO,
             pre_vote: None,
             finding: None,
             trace: None,
@@ -152,7 +152,7 @@ impl ExploredMember {
         for peer in config.configuration.members().iter().filter(|peer| **peer != config.node) {
             member.feed(Input::Link { peer: *peer, up: true }, sent);
         }
-        member.turn(sent);
+        member.run_timers(sent);
         member.sync(sent);
         Ok(member)
     }
@@ -167,8 +167,8 @@ impl ExploredMember {
     }
 
     /// Whether no crash will follow.
-    pub fn is_calm(&self) -> bool {
-        self.calm
+    pub fn is_crash_free(&self) -> bool {
+        self.crash_free
     }
 
     /// The highest view that it has promised.
@@ -190,7 +190,7 @@ impl ExploredMember {
         self.node.status().incarnation
     }
 
-    /// The last index at which it holds anything.
+    /// The last index of its log.
     pub fn last(&self) -> Index {
         self.node.status().last
     }
@@ -213,15 +213,17 @@ impl ExploredMember {
                     self.note(&note);
                     self.record_event(|member| TraceEvent::Noted { node: member.id, note });
                 }
-                Output::Fence(fault) => self.find(Oracle::Health, format!("{} stops itself: {fault}", self.id)),
+                Output::Fence(fault) => {
+                    self.report_violation(Oracle::Health, format!("{} stops itself: {fault}", self.id))
+                }
                 Output::Reply { .. } | Output::Close { .. } | Output::Stopped => {}
             }
         }
     }
 
     /// Runs the driver's loop until no timer is due.
-    pub fn turn(&mut self, sent: &mut Vec<Sent>) {
-        for _ in 0..TURNS_MAX {
+    pub fn run_timers(&mut self, sent: &mut Vec<Sent>) {
+        for _ in 0..ITERATIONS_MAX {
             if self.node.deadline().is_none_or(|(time, _)| time > self.now) {
                 return;
             }
@@ -231,7 +233,7 @@ impl ExploredMember {
                 self.complete(position, sent);
             }
         }
-        self.find(Oracle::Health, format!("{} never comes to rest", self.id));
+        self.report_violation(Oracle::Health, format!("{} never comes to rest", self.id));
     }
 
     /// Completes the operation at `position`.
@@ -250,9 +252,9 @@ impl ExploredMember {
             match fact {
                 Fact::Accepted { view, index, digest } => {
                     let is_new = self.record.accepted.insert((index, view, digest));
-                    if is_new && self.record.bound.is_some_and(|bound| view < bound) {
+                    if is_new && self.record.highest_promise.is_some_and(|highest_promise| view < highest_promise) {
                         let text = format!("{} accepts index {index} in view {view} below its promise", self.id);
-                        self.find(Oracle::Acceptance, text);
+                        self.report_violation(Oracle::Acceptance, text);
                     }
                 }
                 Fact::Committed { index, digest } => {
@@ -262,7 +264,7 @@ impl ExploredMember {
             }
         }
         self.feed(Input::Disk { op, result: DiskResult::Done }, sent);
-        self.turn(sent);
+        self.run_timers(sent);
     }
 
     /// Completes all disk operations.
@@ -309,7 +311,7 @@ impl ExploredMember {
         self.incarnation().0 as IncarnationNumber
     }
 
-    fn find(&mut self, oracle: Oracle, text: String) {
+    fn report_violation(&mut self, oracle: Oracle, text: String) {
         self.finding.get_or_insert((oracle, text));
     }
 
@@ -322,10 +324,10 @@ impl ExploredMember {
                 let before = self.record.executed.insert(*index, *state_hash);
                 if before.is_some_and(|before| before != *state_hash) {
                     let text = format!("{} executes index {index} twice, with different results", self.id);
-                    self.find(Oracle::Application, text);
+                    self.report_violation(Oracle::Application, text);
                 }
             }
-            Note::Promised { view } if view.node == self.id => self.opened = *view,
+            Note::Promised { view } if view.node == self.id => self.candidate_view = *view,
             Note::PreVoteStarted { view } => self.pre_vote = Some(*view),
             Note::Leading { .. } => self.leads = true,
             Note::WindowOpened { .. } => self.open = true,
@@ -343,39 +345,39 @@ impl ExploredMember {
             | PeerMessage::HeartbeatAck { view, .. } => *view,
             _ => return,
         };
-        self.record.bound = self.record.bound.max(Some(view));
+        self.record.highest_promise = self.record.highest_promise.max(Some(view));
     }
 
     // ---- Events.
 
     /// The possible results of an event.
-    pub fn after(&self, event: &Event, around: &Surroundings) -> Vec<(ExploredMember, Vec<Sent>)> {
+    pub fn after(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         if let Event::Crash { last } = event {
-            return self.crashes(*last, around);
+            return self.crashes(*last, env);
         }
         let (mut next, mut sent) = (self.clone(), Vec::new());
-        next.take(event, around, &mut sent);
-        if next.calm {
+        next.take(event, env, &mut sent);
+        if next.crash_free {
             next.sync(&mut sent);
         }
         Vec::from([(next, sent)])
     }
 
     /// Like [`ExploredMember::after`], but a panic of the core becomes a finding.
-    pub fn after_guarded(&self, event: &Event, around: &Surroundings) -> Vec<(ExploredMember, Vec<Sent>)> {
-        caught(|| self.after(event, around)).unwrap_or_else(|message| {
+    pub fn after_guarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
+        caught(|| self.after(event, env)).unwrap_or_else(|message| {
             let mut broken = self.clone();
-            broken.find(Oracle::Health, format!("an assertion does not hold in {}: {message}", self.id));
+            broken.report_violation(Oracle::Health, format!("an assertion does not hold in {}: {message}", self.id));
             Vec::from([(broken, Vec::new())])
         })
     }
 
     /// Declares that no crash will follow.
-    pub fn calm(&mut self) {
-        self.calm = true;
+    pub fn crash_free(&mut self) {
+        self.crash_free = true;
     }
 
-    fn take(&mut self, event: &Event, around: &Surroundings, sent: &mut Vec<Sent>) {
+    fn take(&mut self, event: &Event, env: &Environment, sent: &mut Vec<Sent>) {
         match event {
             Event::Receive { from, message } => {
                 self.feed(Input::Peer { from: *from, message: message.clone() }, sent);
@@ -385,59 +387,59 @@ impl ExploredMember {
                 self.now = self.now + PAUSE;
                 self.feed(Input::Peer { from: *from, message: message.clone() }, sent);
             }
-            Event::Stand { view } => self.stand(*view, around, sent),
-            Event::Request => self.request(around, sent),
+            Event::Campaign { view } => self.campaign(*view, env, sent),
+            Event::Request => self.request(env, sent),
             Event::Sync => self.sync(sent),
             Event::Restarted { peer, incarnation, last } => {
-                self.calm |= last;
+                self.crash_free |= last;
                 self.feed(Input::Link { peer: *peer, up: false }, sent);
                 self.feed(Input::Link { peer: *peer, up: true }, sent);
-                self.greeted(*peer, *incarnation, around, sent);
+                self.receive_hello(*peer, *incarnation, env, sent);
                 self.sync(sent);
             }
             Event::Crash { .. } => unreachable!("it has several results"),
         }
-        self.turn(sent);
+        self.run_timers(sent);
     }
 
-    fn request(&mut self, around: &Surroundings, sent: &mut Vec<Sent>) {
+    fn request(&mut self, env: &Environment, sent: &mut Vec<Sent>) {
         let index = self.last().next();
-        let requests = match around.replacement.clone() {
+        let requests = match env.replacement.clone() {
             Some(Replacement { change, report: (from, standing) }) if (self.id, index) == (NodeId(0), Index(1)) => {
                 self.feed(Input::Peer { from, message: PeerMessage::Standing(Box::new(standing)) }, sent);
                 Vec::from([ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change), force: true })])
             }
-            _ => around.program.requests(index),
+            _ => env.program.requests(index),
         };
         for request in requests {
             self.feed(Input::Client { connection: ConnectionId(0), request }, sent);
         }
     }
 
-    /// `peer` says hello.
-    fn greeted(&mut self, peer: NodeId, incarnation: Incarnation, around: &Surroundings, sent: &mut Vec<Sent>) {
-        let hello = Hello { incarnation, answer: false, ..around.hellos[usize::from(peer.0)].clone() };
+    /// Delivers a `Hello` from `peer`.
+    fn receive_hello(&mut self, peer: NodeId, incarnation: Incarnation, env: &Environment, sent: &mut Vec<Sent>) {
+        let hello = Hello { incarnation, answer: false, ..env.hellos[usize::from(peer.0)].clone() };
         self.feed(Input::Peer { from: peer, message: PeerMessage::Hello(Box::new(hello)) }, sent);
     }
 
     /// No message arrives for a long time. A leader steps down first. Then the member starts a pre-vote, which
     /// succeeds: the others miss their leader too, and none has promised a view as high as `view`.
-    fn stand(&mut self, view: View, around: &Surroundings, sent: &mut Vec<Sent>) {
+    fn campaign(&mut self, view: View, env: &Environment, sent: &mut Vec<Sent>) {
         self.pre_vote = None;
-        // A leader first gives up, and asks only after another timeout.
+        // A leader steps down first, and starts a pre-vote only after another timeout.
         for _ in 0..2 {
             if self.pre_vote.is_none() {
                 self.sync(sent);
                 self.now = self.now + PAUSE;
-                self.turn(sent);
+                self.run_timers(sent);
             }
         }
         let me = self.id;
-        let others = || around.configs.iter().map(|config| config.node).filter(|peer| *peer != me);
+        let others = || env.configs.iter().map(|config| config.node).filter(|peer| *peer != me);
         let promised = View { round: view.round - 1, node: NodeId(NodeId::LIMIT - 1) };
-        // An answer with a higher promise makes it ask again, for the view above.
+        // A reply with a higher promise restarts the pre-vote for the next view.
         for peer in others().chain(others()) {
-            if let Some(asked) = self.pre_vote.filter(|asked| *asked <= view && self.opened < view) {
+            if let Some(asked) = self.pre_vote.filter(|asked| *asked <= view && self.candidate_view < view) {
                 let message = PeerMessage::PreVoteReply { view: asked, missing_leader: true, promised };
                 self.feed(Input::Peer { from: peer, message }, sent);
             }
@@ -446,7 +448,7 @@ impl ExploredMember {
     }
 
     /// The member after a crash: one for each set of operations that may have been completed by then.
-    fn crashes(&self, last: bool, around: &Surroundings) -> Vec<(ExploredMember, Vec<Sent>)> {
+    fn crashes(&self, last: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
         let mut open = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
         while let Some((done, state, sent)) = open.pop() {
@@ -459,7 +461,7 @@ impl ExploredMember {
             }
             found.entry(done).or_insert((state.disk, state.record, sent));
         }
-        found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, last, around)).collect()
+        found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, last, env)).collect()
     }
 
     fn restarted(
@@ -468,24 +470,27 @@ impl ExploredMember {
         record: Record,
         mut sent: Vec<Sent>,
         last: bool,
-        around: &Surroundings,
+        env: &Environment,
     ) -> (ExploredMember, Vec<Sent>) {
-        let config = &around.configs[usize::from(self.id.0)];
-        let mut member = match Self::open(config, &around.program, (disk, record), self.now, &mut sent) {
+        let config = &env.configs[usize::from(self.id.0)];
+        let mut member = match Self::open(config, &env.program, (disk, record), self.now, &mut sent) {
             Ok(member) => member,
             Err(finding) => return (Self { finding: Some(finding), ..self.clone() }, sent),
         };
-        for peer in around.configs.iter().map(|config| config.node).filter(|peer| *peer != self.id) {
-            member.greeted(peer, Incarnation(1), around, &mut sent);
-            member.turn(&mut sent);
+        for peer in env.configs.iter().map(|config| config.node).filter(|peer| *peer != self.id) {
+            member.receive_hello(peer, Incarnation(1), env, &mut sent);
+            member.run_timers(&mut sent);
         }
         member.sync(&mut sent);
         let promised = member.promised();
-        if let Some(bound) = member.record.bound.filter(|bound| promised < *bound) {
-            let text = format!("{} starts again with a promise of {promised}, but has promised {bound}", self.id);
-            member.find(Oracle::Promise, text);
+        if let Some(highest_promise) =
+            member.record.highest_promise.filter(|highest_promise| promised < *highest_promise)
+        {
+            let text =
+                format!("{} starts again with a promise of {promised}, but has promised {highest_promise}", self.id);
+            member.report_violation(Oracle::Promise, text);
         }
-        member.calm = last;
+        member.crash_free = last;
         if self.trace.is_some() {
             member.trace =
                 Some(Vec::from([TraceEvent::Started { node: self.id, incarnation: member.incarnation_number() }]));
@@ -493,12 +498,12 @@ impl ExploredMember {
         (member, sent)
     }
 
-    /// The node as it prints itself.
+    /// The `Debug` text of the node.
     pub fn text(&self) -> String {
         format!("{:?}", self.node)
     }
 
-    /// Equal for members with the same future.
+    /// A hash that is equal for members with the same future behaviour.
     pub fn hash(&self) -> u64 {
         xxh3_64(self.canonical_form().as_bytes())
     }
@@ -508,10 +513,10 @@ impl ExploredMember {
         if self.finding.is_some() {
             return format!("{:?}{:?}", self.id, self.finding);
         }
-        let mut text = canonical_form(&self.text(), self.now, self.calm);
-        let Self { record, leads, open, calm, .. } = self;
-        write!(text, "{record:?}{leads}{open}{calm}").expect("writing to a string cannot fail");
-        if !self.calm {
+        let mut text = canonical_form(&self.text(), self.now, self.crash_free);
+        let Self { record, leads, open, crash_free, .. } = self;
+        write!(text, "{record:?}{leads}{open}{crash_free}").expect("writing to a string cannot fail");
+        if !self.crash_free {
             write!(text, "{:?}", self.disk.summary).expect("writing to a string cannot fail");
             for (_, action) in &self.pending {
                 if let DiskAction::Write { file, writes } = action {

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! setup     the cluster and the bounds              program: what members run, and what clients write
-//! member    one node with its disk as a value: an event leads to its next values    canonical form: which are the same
-//! known     each distinct member, message and step, computed once                   compare: are they really?
-//! search    breadth-first over all states of the cluster                            check: does one break a property?
+//! member    one node with its disk as a value: an event leads to its next values    canonical: state equivalence
+//! tables    each distinct member, message and step, computed once                   compare: tests that equivalence
+//! search    breadth-first over all states of the cluster                            oracles: the checked properties
 //! trail     the steps to such a state, as text      replay: run them, draw them
 //! complete  all of this, for one set-up
 //! ```
@@ -17,7 +17,7 @@ mod complete;
 mod disk;
 mod canonical;
 mod oracles;
-mod known;
+mod tables;
 mod member;
 mod program;
 mod replay;

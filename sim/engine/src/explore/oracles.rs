@@ -1,11 +1,11 @@
-//! The oracles of the search. They check a state and what was ever accepted, not the way there.
+//! The oracles of the search. They check a state and all past acceptances, not the path to the state.
 
 use super::member::{ExploredMember, Finding};
 use crate::oracle::Oracle;
 use iosdb_core::{Digest, Index, NodeId, NodeSet, QuorumSystem, View};
 use std::collections::BTreeMap;
 
-/// The first property that is broken. `quorums` are those of each epoch.
+/// The first violated property. `quorums` holds the quorum system of each epoch.
 pub fn broken(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<Finding> {
     if let Some(finding) = members.iter().find_map(|member| member.finding.clone()) {
         return Some(finding);

@@ -7,12 +7,12 @@ use iosdb_core::{
     message::{Body, ClientRequest},
 };
 
-/// What explored members run.
+/// The service and the client writes of an exploration.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub(crate) service: AnyService,
-    /// A write for each index from 1 on; later indexes begin again. Without any, no request is ever executed, because
-    /// no session exists. So the protocol alone is explored, which has fewer states.
+    /// A write for each index from 1 on; the list repeats for later indexes. If it is empty, no request is ever
+    /// executed, because no session exists. So the protocol alone is explored, which has fewer states.
     pub(crate) writes: Vec<Bytes>,
 }
 

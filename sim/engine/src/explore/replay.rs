@@ -1,17 +1,17 @@
 //! Runs a [`Trail`]: the same members and oracles as in the search, one step after the other.
 
 use super::{
-    known::Message,
-    member::{Event, ExploredMember, Finding, Surroundings},
+    member::{Environment, Event, ExploredMember, Finding},
     oracles,
     program::Program,
     search::{Choice, Search},
-    setup::{Bootstrapped, Setup, position},
+    setup::{InitialCluster, Setup, position},
+    tables::Message,
     trail::{Step, Trail},
 };
 use crate::{
     oracle::Violation,
-    scenario::{End, Expect, Scenario, event::Subject},
+    scenario::{Endpoint, Expect, Scenario, event::Subject},
     world::trace_event::{Loss, MessageId, TraceEvent},
 };
 use iosdb_core::{NodeId, Time};
@@ -19,10 +19,10 @@ use iosdb_core::{NodeId, Time};
 /// The time between two steps in a trace.
 const STEP: u64 = 1_000_000;
 
-/// A cluster on its way along a trail.
+/// A cluster during the replay of a trail.
 pub struct Replay {
     members: Vec<ExploredMember>,
-    around: Surroundings,
+    env: Environment,
     crashes: u8,
     /// All messages, in the order in which they were first sent, each with the number of deliveries.
     sent: Vec<(Message, u8)>,
@@ -41,10 +41,9 @@ pub struct Replayed {
 impl Replay {
     /// The cluster before the first step.
     pub fn begin(setup: &Setup) -> Result<Self, String> {
-        let Bootstrapped { mut members, around } = setup.bootstrap()?;
+        let InitialCluster { mut members, env } = setup.bootstrap()?;
         members.iter_mut().for_each(ExploredMember::trace);
-        let mut replay =
-            Self { members, around, crashes: setup.crashes, sent: Vec::new(), steps: 0, trace: Vec::new() };
+        let mut replay = Self { members, env, crashes: setup.crashes, sent: Vec::new(), steps: 0, trace: Vec::new() };
         for node in setup.cluster.members() {
             replay.record_event(TraceEvent::Started { node, incarnation: 1 });
         }
@@ -74,7 +73,7 @@ impl Replay {
     pub fn take(&mut self, step: &Step) -> Result<Option<Finding>, String> {
         self.steps += 1;
         match step {
-            Step::Stand(view) => self.event(view.node, &Event::Stand { view: *view }, 0)?,
+            Step::Campaign(view) => self.event(view.node, &Event::Campaign { view: *view }, 0)?,
             Step::Write(node) => self.event(*node, &Event::Request, 0)?,
             Step::Sync(node) => self.event(*node, &Event::Sync, 0)?,
             Step::Crash { node, variant } => self.crash(*node, *variant)?,
@@ -92,7 +91,7 @@ impl Replay {
             }
         }
         let members: Vec<&ExploredMember> = self.members.iter().collect();
-        Ok(oracles::broken(&members, &self.around.quorums))
+        Ok(oracles::broken(&members, &self.env.quorums))
     }
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {
@@ -109,7 +108,7 @@ impl Replay {
 
     fn event(&mut self, node: NodeId, event: &Event, variant: usize) -> Result<(), String> {
         let member = self.members.get(position(node)).ok_or_else(|| format!("there is no {node}"))?;
-        let mut results = member.after_guarded(event, &self.around);
+        let mut results = member.after_guarded(event, &self.env);
         if variant >= results.len() {
             return Err(format!("there are only {} variants of this step, from 0", results.len()));
         }
@@ -119,14 +118,14 @@ impl Replay {
         }
         self.members[position(node)] = member;
         for (to, message) in sent {
-            let message = Message { from: node, to, message }.normal();
+            let message = Message { from: node, to, message }.normalized();
             if message.is_explored() && !self.sent.iter().any(|(known, _)| *known == message) {
                 let text = format!("{:?}", message.message);
                 let (subject, message_id) = (Subject::of(&message.message), MessageId(self.sent.len() as u32));
                 self.record_event(TraceEvent::Sent {
                     message_id,
-                    from: End::Node(node),
-                    to: End::Node(to),
+                    from: Endpoint::Node(node),
+                    to: Endpoint::Node(to),
                     subject,
                     text,
                 });
@@ -166,8 +165,8 @@ impl Trail {
                 let (subject, nth) = replay.name(&message).ok_or_else(|| format!("{message:?} was not sent again"))?;
                 Ok::<_, String>(Step::Deliver { from, to: node, subject, nth, late })
             };
-            let step = match search.known.event(*code) {
-                Event::Stand { view } => Step::Stand(view),
+            let step = match search.tables.event(*code) {
+                Event::Campaign { view } => Step::Campaign(view),
                 Event::Request => Step::Write(node),
                 Event::Sync => Step::Sync(node),
                 Event::Crash { .. } => Step::Crash { node, variant: *variant },
@@ -189,7 +188,7 @@ impl Trail {
         let mut replay = Replay::begin(&setup)?;
         let mut finding = None;
         for (number, step) in self.steps.iter().enumerate() {
-            let found = replay.take(step).map_err(|problem| format!("step {}: {problem}", number + 1))?;
+            let found = replay.take(step).map_err(|error| format!("step {}: {error}", number + 1))?;
             if let Some(found) = found {
                 let (oracle, text) = found.clone();
                 let time = Time(replay.steps * STEP);

@@ -5,11 +5,11 @@
 //! found by a shortest path.
 
 use super::{
-    compare::{compare, revived},
-    known::{Brief, Code, Key, Known, Table, key, pool_hash},
-    member::{ExploredMember, Finding, Surroundings},
+    compare::{compare, wrongly_pruned},
+    member::{Environment, ExploredMember, Finding},
     oracles,
-    setup::{Bootstrapped, MEMBERS_MAX, Setup},
+    setup::{InitialCluster, MEMBERS_MAX, Setup},
+    tables::{EventCode, Key, MemberSummary, Table, Tables, key, pool_hash},
 };
 use crate::{choice::mix, scenario::MessageKind};
 use std::{
@@ -22,16 +22,16 @@ use std::{
     },
 };
 
-/// States that are expanded between two looks at the limits.
+/// The number of states expanded between two checks of the limits.
 const BLOCK: usize = 1 << 16;
 /// Steps that are computed at once. Their results are large.
 const STEPS: usize = 1 << 12;
 /// Maximum number of merged members that are kept for a comparison.
-const TWINS_MAX: usize = 400;
+const MERGED_SAMPLES_MAX: usize = 400;
 
-/// A state of the cluster: members and messages as numbers of [`Known`].
+/// A state of the cluster: members and messages as numbers of [`Tables`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-struct State {
+struct ClusterState {
     members: [u32; MEMBERS_MAX],
     pool: u32,
 }
@@ -40,14 +40,14 @@ struct State {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Choice {
     pub member: usize,
-    pub code: Code,
+    pub code: EventCode,
     /// The position among the results of a step that has several.
     pub variant: usize,
 }
 
-/// The way to a state: the number of the state before it, and the index of the step among those possible there.
+/// An edge of the search tree: the number of the parent state, and the index of the step among those enabled there.
 #[derive(Clone, Copy, Debug)]
-struct Way {
+struct Edge {
     from: u32,
     step: u32,
 }
@@ -56,13 +56,13 @@ struct Candidate {
     key: u64,
     members: [u32; MEMBERS_MAX],
     pool: u64,
-    /// The messages of the pool, as a range of [`Part::messages`].
+    /// The messages of the pool, as a range of [`WorkerResult::messages`].
     messages: Range<usize>,
-    way: Way,
+    edge: Edge,
 }
 
 /// The cluster after a step.
-struct Next<'a> {
+struct Successor<'a> {
     /// The position of the step among those possible in a state.
     step: u32,
     choice: Choice,
@@ -73,15 +73,15 @@ struct Next<'a> {
 
 /// The results of one thread.
 #[derive(Default)]
-struct Part {
+struct WorkerResult {
     candidates: Vec<Candidate>,
     messages: Vec<u32>,
     missing: Vec<Key>,
-    /// Messages that were forgotten, each with the state of its receiver.
-    spent: Table<()>,
+    /// Pruned messages, each with the state of its receiver.
+    pruned: Table<()>,
     /// States with missing steps.
     deferred: Vec<u32>,
-    found: Option<(Way, Finding)>,
+    found: Option<(Edge, Finding)>,
 }
 
 /// The result of a search.
@@ -114,55 +114,55 @@ impl fmt::Display for Report {
     }
 }
 
-/// Whether a search can be relied on.
+/// The result of checking the assumptions of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Check {
-    /// The numbers of merged pairs compared, and of messages forgotten.
+    /// The numbers of merged pairs compared, and of messages pruned.
     Passed { pairs: usize, forgotten: usize },
-    /// A message of this kind was forgotten too early. Search again, and keep them.
+    /// A message of this kind was pruned too early. The search must be repeated without pruning this kind.
     Keep(MessageKind),
 }
 
-/// A search under way.
+/// A search in progress.
 pub struct Search {
     setup: Setup,
-    around: Surroundings,
+    env: Environment,
     jobs: usize,
-    pub known: Known,
+    pub tables: Tables,
     seen: Table<()>,
-    ways: Vec<Way>,
-    root: State,
+    edges: Vec<Edge>,
+    root: ClusterState,
     merges: u64,
-    /// Messages that are never forgotten.
+    /// Kinds of messages that are never pruned.
     pub kept: BTreeSet<MessageKind>,
-    spent: Table<()>,
+    pruned: Table<()>,
     /// Members that were merged into a known one, with the number of that one.
-    twins: Vec<(u32, ExploredMember)>,
+    merged_samples: Vec<(u32, ExploredMember)>,
 }
 
 impl Search {
     pub fn new(setup: &Setup, jobs: usize) -> Result<Self, String> {
-        let Bootstrapped { members, around } = setup.bootstrap()?;
-        let mut known = Known::default();
-        known.views.clone_from(&setup.views);
-        let mut root = State::default();
+        let InitialCluster { members, env } = setup.bootstrap()?;
+        let mut tables = Tables::default();
+        tables.views.clone_from(&setup.views);
+        let mut root = ClusterState::default();
         for (position, member) in members.into_iter().enumerate() {
-            root.members[position] = known.member(member.hash(), member, setup);
+            root.members[position] = tables.member(member.hash(), member, setup);
         }
-        known.pools.push(Default::default());
-        let (seen, ways) = (Table::default(), Vec::new());
+        tables.pools.push(Default::default());
+        let (seen, edges) = (Table::default(), Vec::new());
         Ok(Self {
             setup: setup.clone(),
-            around,
+            env,
             jobs,
-            known,
+            tables,
             seen,
-            ways,
+            edges,
             root,
             merges: 0,
             kept: BTreeSet::new(),
-            spent: Table::default(),
-            twins: Vec::new(),
+            pruned: Table::default(),
+            merged_samples: Vec::new(),
         })
     }
 
@@ -170,64 +170,64 @@ impl Search {
         &self.setup
     }
 
-    /// Searches until everything is seen, a property is broken, or `enough` returns true.
-    pub fn run(&mut self, enough: &dyn Fn(&Report) -> bool) -> Report {
+    /// Searches until everything is seen, a property is broken, or `should_stop` returns true.
+    pub fn run(&mut self, should_stop: &dyn Fn(&Report) -> bool) -> Report {
         let mut report = Report::default();
         let mut level = Vec::from([self.root]);
         self.seen.insert(self.key(&self.root.members, 0), ());
-        self.ways.push(Way { from: 0, step: 0 });
+        self.edges.push(Edge { from: 0, step: 0 });
         let mut first = 0;
         while !level.is_empty() {
             let mut next = Vec::new();
             for (number, block) in level.chunks(BLOCK).enumerate() {
                 let found = self.expand(block, first + (number * BLOCK) as u32, &mut next);
-                report.states = self.ways.len() as u64;
+                report.states = self.edges.len() as u64;
                 report.left = (level.len() - number * BLOCK - block.len() + next.len()) as u64;
-                if let Some((way, finding)) = found {
-                    report.found = Some((self.path(way), finding));
+                if let Some((edge, finding)) = found {
+                    report.found = Some((self.path(edge), finding));
                 }
-                if report.found.is_some() || report.left > 0 && enough(&report) {
-                    return self.summed_up(report);
+                if report.found.is_some() || report.left > 0 && should_stop(&report) {
+                    return self.with_totals(report);
                 }
             }
             first += level.len() as u32;
             level = next;
             report.depth += u32::from(!level.is_empty());
         }
-        self.summed_up(report)
+        self.with_totals(report)
     }
 
-    fn summed_up(&mut self, mut report: Report) -> Report {
-        report.members = self.known.members.len() as u64;
-        report.messages = self.known.messages.len() as u64;
-        report.steps = self.known.steps() as u64;
+    fn with_totals(&mut self, mut report: Report) -> Report {
+        report.members = self.tables.members.len() as u64;
+        report.messages = self.tables.messages.len() as u64;
+        report.steps = self.tables.steps() as u64;
         report
     }
 
-    /// Checks what the search relies on: that merged members behave alike, and that messages without effect stay so.
-    /// The error tells how two merged members differ.
+    /// Checks the assumptions of the search: merged members behave alike, and pruned messages never have an effect. The
+    /// error describes how two merged members differ.
     pub fn check(&self) -> Result<Check, String> {
-        let compare = |twins: &[(u32, ExploredMember)]| {
-            twins.iter().try_for_each(|(into, member)| compare(&self.known, *into, member, &self.around))
+        let compare = |merged_samples: &[(u32, ExploredMember)]| {
+            merged_samples.iter().try_for_each(|(into, member)| compare(&self.tables, *into, member, &self.env))
         };
-        in_parallel(self.jobs, &self.twins, 1, compare).into_iter().collect::<Result<(), _>>()?;
-        let mut spent: Vec<Key> = self.spent.keys().copied().collect();
-        spent.sort_unstable();
-        Ok(match revived(&self.known, &spent, &self.around) {
-            Some(message) => Check::Keep(self.known.kind(message)),
-            None => Check::Passed { pairs: self.twins.len(), forgotten: spent.len() },
+        in_parallel(self.jobs, &self.merged_samples, 1, compare).into_iter().collect::<Result<(), _>>()?;
+        let mut pruned: Vec<Key> = self.pruned.keys().copied().collect();
+        pruned.sort_unstable();
+        Ok(match wrongly_pruned(&self.tables, &pruned, &self.env) {
+            Some(message) => Check::Keep(self.tables.kind(message)),
+            None => Check::Passed { pairs: self.merged_samples.len(), forgotten: pruned.len() },
         })
     }
 
-    /// Enters everything that follows from the states of `block`, the first of which has the number `first`.
-    fn expand(&mut self, block: &[State], first: u32, next: &mut Vec<State>) -> Option<(Way, Finding)> {
+    /// Adds the successors of all states in `block`. The first state of the block has the number `first`.
+    fn expand(&mut self, block: &[ClusterState], first: u32, next: &mut Vec<ClusterState>) -> Option<(Edge, Finding)> {
         let mut positions: Vec<u32> = (0..block.len() as u32).collect();
         while !positions.is_empty() {
             let search = &*self;
             let parts = in_parallel(self.jobs, &positions, 256, |positions| {
-                let mut part = Part::default();
+                let mut part = WorkerResult::default();
                 for position in positions {
-                    search.follow(&block[*position as usize], first + position, *position, &mut part);
+                    search.add_successors(&block[*position as usize], first + position, *position, &mut part);
                 }
                 part
             });
@@ -239,12 +239,12 @@ impl Search {
             for mut part in parts {
                 missing.append(&mut part.missing);
                 positions.append(&mut part.deferred);
-                self.spent.extend(part.spent);
-                for Candidate { key, members, pool, messages, way } in part.candidates {
+                self.pruned.extend(part.pruned);
+                for Candidate { key, members, pool, messages, edge } in part.candidates {
                     if self.seen.insert(key, ()).is_none() {
-                        let pool = self.known.enter_pool(pool, &part.messages[messages]);
-                        self.ways.push(way);
-                        next.push(State { members, pool });
+                        let pool = self.tables.enter_pool(pool, &part.messages[messages]);
+                        self.edges.push(edge);
+                        next.push(ClusterState { members, pool });
                     }
                 }
             }
@@ -258,39 +258,39 @@ impl Search {
         missing.sort_unstable();
         missing.dedup();
         for steps in missing.chunks(STEPS) {
-            let (known, around) = (&self.known, &self.around);
-            let compute = |keys: &[Key]| keys.iter().map(|key| known.compute(*key, around)).collect::<Vec<_>>();
+            let (tables, env) = (&self.tables, &self.env);
+            let compute = |keys: &[Key]| keys.iter().map(|key| tables.compute(*key, env)).collect::<Vec<_>>();
             let results = in_parallel(self.jobs, steps, 8, compute);
             for (key, results) in steps.iter().zip(results.into_iter().flatten()) {
-                let (merges, twins) = (&mut self.merges, &mut self.twins);
-                self.known.enter(*key, results, &self.setup, &mut |known, member| {
+                let (merges, merged_samples) = (&mut self.merges, &mut self.merged_samples);
+                self.tables.enter(*key, results, &self.setup, &mut |into, member| {
                     *merges += 1;
                     // Samples of every phase of the search.
-                    if merges.is_power_of_two() || *merges % 64 == 0 && twins.len() < TWINS_MAX {
-                        twins.push((known, member));
+                    if merges.is_power_of_two() || *merges % 64 == 0 && merged_samples.len() < MERGED_SAMPLES_MAX {
+                        merged_samples.push((into, member));
                     }
                 });
             }
         }
     }
 
-    /// Collects the states that follow from one state, unless some steps are not known yet.
-    fn follow(&self, state: &State, number: u32, position: u32, part: &mut Part) {
-        let Part { candidates, messages, missing, spent, deferred, found } = part;
+    /// Collects the successors of one state, unless some steps are not computed yet.
+    fn add_successors(&self, state: &ClusterState, number: u32, position: u32, part: &mut WorkerResult) {
+        let WorkerResult { candidates, messages, missing, pruned, deferred, found } = part;
         let (before, mut finding) = ((candidates.len(), messages.len()), None);
-        let complete = self.steps(state, missing, spent, &mut |next| {
+        let complete = self.steps(state, missing, pruned, &mut |next| {
             let pool = pool_hash(next.messages);
             let key = self.key(&next.members, pool);
-            if self.briefs(&next.members).any(|brief| brief.strays) || self.seen.contains_key(&key) {
+            if self.summaries(&next.members).any(|summary| summary.out_of_bounds) || self.seen.contains_key(&key) {
                 return;
             }
-            let way = Way { from: number, step: next.step };
+            let edge = Edge { from: number, step: next.step };
             if next.needs_check && finding.is_none() {
-                finding = self.violation_in(&next.members).map(|finding| (way, finding));
+                finding = self.violation_in(&next.members).map(|finding| (edge, finding));
             }
             let first = messages.len();
             messages.extend_from_slice(next.messages);
-            candidates.push(Candidate { key, members: next.members, pool, messages: first..messages.len(), way });
+            candidates.push(Candidate { key, members: next.members, pool, messages: first..messages.len(), edge });
         });
         if complete {
             *found = found.take().or(finding);
@@ -301,15 +301,21 @@ impl Search {
         }
     }
 
-    /// Calls `see` for every step from `state` that changes something. Returns false if steps are not known yet, and
+    /// Calls `visit` for every step from `state` that changes something. Returns false if steps are not known yet, and
     /// adds them to `missing`.
-    fn steps(&self, state: &State, missing: &mut Vec<Key>, spent: &mut Table<()>, see: &mut dyn FnMut(Next)) -> bool {
-        let (known, pool) = (&self.known, &self.known.pools[state.pool as usize]);
+    fn steps(
+        &self,
+        state: &ClusterState,
+        missing: &mut Vec<Key>,
+        pruned: &mut Table<()>,
+        visit: &mut dyn FnMut(Successor),
+    ) -> bool {
+        let (tables, pool) = (&self.tables, &self.tables.pools[state.pool as usize]);
         let (before, mut step, mut messages) = (missing.len(), 0, Vec::new());
         let count = usize::from(self.setup.cluster.nodes);
-        let mut act = |choices: &[(usize, Code)]| {
+        let mut act = |choices: &[(usize, EventCode)]| {
             let unknown = choices.iter().map(|(member, code)| key(state.members[*member], *code));
-            let unknown = unknown.filter(|key| known.step_of(*key).is_none());
+            let unknown = unknown.filter(|key| tables.step_of(*key).is_none());
             let known_before = missing.len();
             missing.extend(unknown);
             if missing.len() > known_before {
@@ -317,7 +323,7 @@ impl Search {
             }
             let outcomes = |position: usize| {
                 let (member, code) = choices[position];
-                (member, known.step(state.members[member], code).expect("just seen"))
+                (member, tables.step(state.members[member], code).expect("just seen"))
             };
             // Only the first member can have several results.
             for variant in 0..outcomes(0).1.len() {
@@ -340,89 +346,90 @@ impl Search {
                 let mut position = 0;
                 messages.retain(|message| {
                     position += 1;
-                    let receiver = known.receiver(*message);
+                    let receiver = tables.receiver(*message);
                     let is_settled = position <= pool.messages.len() && members[receiver] == state.members[receiver];
-                    is_settled || !self.is_spent(members[receiver], *message, missing, spent)
+                    is_settled || !self.can_prune(members[receiver], *message, missing, pruned)
                 });
                 messages.sort_unstable();
                 let choice = Choice { member: choices[0].0, code: choices[0].1, variant };
-                see(Next { step, choice, members, messages: &messages, needs_check });
+                visit(Successor { step, choice, members, messages: &messages, needs_check });
             }
         };
-        for (member, brief) in self.briefs(&state.members).enumerate() {
-            let view = brief.next_view.map(Code::stand);
-            let own = [view, brief.takes.then_some(Code::REQUEST), brief.writes.then_some(Code::SYNC)];
+        for (member, summary) in self.summaries(&state.members).enumerate() {
+            let view = summary.next_view.map(EventCode::campaign);
+            let own =
+                [view, summary.accepts_write.then_some(EventCode::REQUEST), summary.writes.then_some(EventCode::SYNC)];
             own.into_iter().flatten().for_each(|code| act(&[(member, code)]));
         }
         for message in &pool.messages {
-            let receiver = known.receiver(*message);
-            act(&[(receiver, known.receive(state.members[receiver], *message))]);
+            let receiver = tables.receiver(*message);
+            act(&[(receiver, tables.receive(state.members[receiver], *message))]);
         }
-        let restarts: u8 = self.briefs(&state.members).map(|brief| brief.restarts).sum();
+        let restarts: u8 = self.summaries(&state.members).map(|summary| summary.restarts).sum();
         if restarts < self.setup.crashes {
             let last = restarts + 1 == self.setup.crashes;
-            for (member, brief) in self.briefs(&state.members).enumerate() {
-                // The others meet the next incarnation at once.
-                let restarted = Code::restarted(member, brief.restarts + 1, last);
+            for (member, summary) in self.summaries(&state.members).enumerate() {
+                // The other members learn of the new incarnation at once.
+                let restarted = EventCode::restarted(member, summary.restarts + 1, last);
                 let others = (0..count).filter(|other| *other != member).map(|other| (other, restarted));
-                act(&[(member, Code::crash(last))].into_iter().chain(others).collect::<Vec<_>>());
+                act(&[(member, EventCode::crash(last))].into_iter().chain(others).collect::<Vec<_>>());
             }
         }
         missing.len() == before
     }
 
-    /// Whether a message does nothing when it arrives, now and for ever. Such messages are forgotten, or they would
-    /// multiply the states. That they stay without effect is an assumption, which [`Search::check`] tests.
-    fn is_spent(&self, member: u32, message: u32, missing: &mut Vec<Key>, spent: &mut Table<()>) -> bool {
-        let (known, brief) = (&self.known, &self.known.briefs[member as usize]);
-        let code = known.receive(member, message);
-        let Some(outcomes) = known.step(member, code) else {
+    /// Whether a message has no effect on arrival, now or later. Such messages are pruned, because they would multiply
+    /// the states. [`Search::check`] tests the assumption that they never regain an effect.
+    fn can_prune(&self, member: u32, message: u32, missing: &mut Vec<Key>, pruned: &mut Table<()>) -> bool {
+        let (tables, summary) = (&self.tables, &self.tables.summaries[member as usize]);
+        let code = tables.receive(member, message);
+        let Some(outcomes) = tables.step(member, code) else {
             missing.push(key(member, code));
             return false;
         };
-        let is_silent = outcomes.iter().all(|outcome| outcome.next == member && outcome.sent.is_empty());
+        let has_no_effect = outcomes.iter().all(|outcome| outcome.next == member && outcome.sent.is_empty());
         // Unfinished writes may change the answer. After a crash, a member learns again what it held only in memory.
-        let is_over = !brief.writes
-            && !self.kept.contains(&known.kind(message))
-            && (brief.calm || known.is_over(message, brief.promised));
-        if is_silent && is_over {
-            spent.insert(key(member, code), ());
+        let is_obsolete = !summary.writes
+            && !self.kept.contains(&tables.kind(message))
+            && (summary.crash_free || tables.is_obsolete(message, summary.promised));
+        if has_no_effect && is_obsolete {
+            pruned.insert(key(member, code), ());
         }
-        is_silent && is_over
+        has_no_effect && is_obsolete
     }
 
-    fn briefs(&self, members: &[u32; MEMBERS_MAX]) -> impl Iterator<Item = &Brief> {
-        members[..usize::from(self.setup.cluster.nodes)].iter().map(|id| &self.known.briefs[*id as usize])
+    fn summaries(&self, members: &[u32; MEMBERS_MAX]) -> impl Iterator<Item = &MemberSummary> {
+        members[..usize::from(self.setup.cluster.nodes)].iter().map(|id| &self.tables.summaries[*id as usize])
     }
 
     fn violation_in(&self, members: &[u32; MEMBERS_MAX]) -> Option<Finding> {
         let members = members[..usize::from(self.setup.cluster.nodes)].iter();
-        let members: Vec<&ExploredMember> = members.map(|id| &self.known.members[*id as usize]).collect();
-        oracles::broken(&members, &self.around.quorums)
+        let members: Vec<&ExploredMember> = members.map(|id| &self.tables.members[*id as usize]).collect();
+        oracles::broken(&members, &self.env.quorums)
     }
 
     fn key(&self, members: &[u32; MEMBERS_MAX], pool: u64) -> u64 {
         members.iter().fold(pool, |key, member| mix(key ^ u64::from(*member)))
     }
 
-    /// The steps from the beginning to the end of `way`.
-    fn path(&self, way: Way) -> Vec<Choice> {
-        let mut ways = Vec::from([way]);
-        while let Some(way) = ways.last().filter(|way| way.from > 0) {
-            ways.push(self.ways[way.from as usize]);
+    /// The steps from the initial state to the end of `edge`.
+    fn path(&self, edge: Edge) -> Vec<Choice> {
+        let mut edges = Vec::from([edge]);
+        while let Some(edge) = edges.last().filter(|edge| edge.from > 0) {
+            edges.push(self.edges[edge.from as usize]);
         }
         let (mut state, mut path) = (self.root, Vec::new());
-        for way in ways.into_iter().rev() {
+        for edge in edges.into_iter().rev() {
             let mut taken = None;
             self.steps(&state, &mut Vec::new(), &mut Table::default(), &mut |next| {
-                if next.step == way.step {
+                if next.step == edge.step {
                     taken = Some((next.choice, next.members, pool_hash(next.messages)));
                 }
             });
             let (choice, members, pool) = taken.expect("the search has taken this step");
             path.push(choice);
             // The last state was never entered, and nothing follows from it.
-            state = State { members, pool: self.known.pool(pool).unwrap_or_default() };
+            state = ClusterState { members, pool: self.tables.pool(pool).unwrap_or_default() };
         }
         path
     }

@@ -2,14 +2,14 @@
 
 use super::{
     disk::Disk,
-    member::{ExploredMember, Record, Replacement, START, Sent, Surroundings},
+    member::{Environment, ExploredMember, Record, Replacement, START, Sent},
     program::Program,
 };
 use crate::scenario::{Cluster, fields::Record as _};
 use iosdb_core::{
     Addresses, Change, Configuration, DiskAction, DiskNonce, Epoch, Index, Input, NodeConfig, NodeId, Options, View,
     journal,
-    message::{Bootstrapped as Bootstrapping, Hello, PeerMessage, Standing},
+    message::{BootstrapInfo, Hello, PeerMessage, PeerStatus},
 };
 use std::fmt;
 
@@ -19,11 +19,11 @@ pub const MEMBERS_MAX: usize = 5;
 /// The size of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bounds {
-    /// The most elections, of all members together.
+    /// Maximum number of elections, over all members.
     pub views: u8,
     /// Clients write up to this index of the log.
     pub indexes: u8,
-    /// The most crashes, of all members together: 0 or 1.
+    /// Maximum number of crashes, over all members: 0 or 1.
     pub crashes: u8,
 }
 
@@ -37,15 +37,15 @@ pub struct Setup {
     pub views: Vec<View>,
     /// Client writes go up to this index.
     pub indexes: u8,
-    /// Maximum number of crashes, together.
+    /// Maximum number of crashes, over all members.
     pub crashes: u8,
     pub program: Program,
 }
 
 /// The cluster at the beginning of a search: bootstrapped, all links up, no leader yet.
-pub struct Bootstrapped {
+pub struct InitialCluster {
     pub members: Vec<ExploredMember>,
-    pub around: Surroundings,
+    pub env: Environment,
 }
 
 impl fmt::Display for Setup {
@@ -61,9 +61,9 @@ impl fmt::Display for Setup {
 }
 
 impl Setup {
-    /// The set-ups that together cover every order in which `views` elections can happen. Members that differ only in
-    /// their names are not told apart: the first to open a view is n0, the next n1, and so on. That is no loss as long
-    /// as rounds differ. For two views of one round, the names decide, so these have a set-up of their own.
+    /// The set-ups that together cover every order in which `views` elections can happen. Symmetry reduction ignores
+    /// the names of members: the first to open a view is n0, the next n1, and so on. This loses nothing as long as
+    /// rounds differ. For two views of one round, the names decide, so these have a set-up of their own.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
@@ -87,15 +87,15 @@ impl Setup {
     }
 
     /// Bootstraps the cluster. Fails if the settings are invalid.
-    pub fn bootstrap(&self) -> Result<Bootstrapped, String> {
+    pub fn bootstrap(&self) -> Result<InitialCluster, String> {
         self.check()?;
         let configuration = self.cluster.configuration()?;
-        // Snapshots are taken by the number of batches alone. Their bytes say little in a log of a few entries.
+        // Snapshots are triggered by the number of batches only. A size threshold is useless in a log of a few entries.
         let options = Options { snapshot_growth: 0, ..self.cluster.options.clone() };
         let config = |node| NodeConfig { node, configuration: configuration.clone(), options: options.clone() };
         let configs: Vec<NodeConfig> = self.cluster.members().into_iter().map(config).collect();
         let (initial_members, spares) = configs.split_at(configuration.members().len());
-        let mut start = Start::default();
+        let mut start = Handshake::default();
         for config in initial_members {
             start.open(config, &self.program, journal::format(config.node, disk_of(config.node), &configuration))?;
         }
@@ -108,13 +108,13 @@ impl Setup {
             let changed = configuration.changed_by(&asked.change).map_err(|error| error.to_string())?;
             quorums.push(changed.quorums().clone());
         }
-        let Start { mut members, hellos, .. } = start;
+        let Handshake { mut members, hellos, .. } = start;
         if self.crashes == 0 {
-            members.iter_mut().for_each(ExploredMember::calm);
+            members.iter_mut().for_each(ExploredMember::crash_free);
         }
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
         let (hellos, program) = (hellos.ok_or("the cluster was not bootstrapped")?, self.program.clone());
-        Ok(Bootstrapped { members, around: Surroundings { configs, hellos, program, quorums, replacement } })
+        Ok(InitialCluster { members, env: Environment { configs, hellos, program, quorums, replacement } })
     }
 
     fn check(&self) -> Result<(), String> {
@@ -122,14 +122,14 @@ impl Setup {
         if !(1..=MEMBERS_MAX).contains(&usize::from(*nodes)) {
             return Err(format!("a search is possible with 1 to {MEMBERS_MAX} machines, not {nodes}"));
         }
-        let obstacles = [
+        let unsupported = [
             (lease.is_some(), "leases rely on clocks, and a search has none"),
             (*restored, "a search begins with an empty log"),
             (*upgrades, "all members of a search run the same program"),
             (*spares > 1 || *spares == 1 && *nodes < 3, "a search replaces one member of at least two"),
             (*spares > 0 && self.crashes > 0, "a search has a change of the members or a crash, not both"),
         ];
-        obstacles.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.into()))
+        unsupported.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(why.into()))
     }
 }
 
@@ -162,7 +162,7 @@ impl Replacement {
         draft.members.push(new);
         let disks = draft.members.iter().copied().map(disk_of).collect();
         let addresses = vec![Addresses::default(); draft.members.len()];
-        let standing = Standing {
+        let standing = PeerStatus {
             disk: disk_of(new),
             epoch: Epoch::ZERO,
             commit_index: Index::ZERO,
@@ -177,16 +177,16 @@ fn disk_of(node: NodeId) -> DiskNonce {
     DiskNonce(node.0.into())
 }
 
-/// Members that greet each other. Every message arrives.
+/// The handshake of the members before a search. Every message arrives.
 #[derive(Default)]
-struct Start {
+struct Handshake {
     members: Vec<ExploredMember>,
     /// The last `Hello` of each member that knows the complete bootstrap.
     hellos: Vec<Option<Hello>>,
-    flying: Vec<(NodeId, Sent)>,
+    in_flight: Vec<(NodeId, Sent)>,
 }
 
-impl Start {
+impl Handshake {
     /// Opens the next member on a disk that `format` makes.
     fn open(&mut self, config: &NodeConfig, program: &Program, format: Vec<DiskAction>) -> Result<(), String> {
         let (mut disk, mut sent) = (Disk::default(), Vec::new());
@@ -194,9 +194,9 @@ impl Start {
             disk.perform(action);
         }
         let member = ExploredMember::open(config, program, (disk, Record::default()), START, &mut sent);
-        self.members.push(member.map_err(|(_, problem)| problem)?);
+        self.members.push(member.map_err(|(_, error)| error)?);
         self.hellos.push(None);
-        self.flying.extend(sent.into_iter().map(|sent| (config.node, sent)));
+        self.in_flight.extend(sent.into_iter().map(|sent| (config.node, sent)));
         Ok(())
     }
 
@@ -205,7 +205,7 @@ impl Start {
         let Some(Hello { bootstrapped: Some((cluster, disks)), genesis, .. }) = self.hellos[0].clone() else {
             return Err("the cluster was not bootstrapped".into());
         };
-        let bootstrap = Bootstrapping { cluster, disks, genesis };
+        let bootstrap = BootstrapInfo { cluster, disks, genesis };
         let format = journal::format_to_join(config.node, disk_of(config.node).0, &config.configuration, bootstrap);
         self.open(config, program, format.expect("it is the same cluster"))?;
         for initial_member in config.configuration.members() {
@@ -216,7 +216,7 @@ impl Start {
     }
 
     fn settle(&mut self) {
-        while let Some((from, (to, message))) = self.flying.pop() {
+        while let Some((from, (to, message))) = self.in_flight.pop() {
             if let PeerMessage::Hello(hello) = &message
                 && hello.complete
             {
@@ -229,9 +229,9 @@ impl Start {
     fn feed(&mut self, node: NodeId, input: Input) {
         let (member, mut sent) = (&mut self.members[position(node)], Vec::new());
         member.feed(input, &mut sent);
-        member.turn(&mut sent);
+        member.run_timers(&mut sent);
         member.sync(&mut sent);
-        self.flying.extend(sent.into_iter().map(|sent| (node, sent)));
+        self.in_flight.extend(sent.into_iter().map(|sent| (node, sent)));
     }
 }
 

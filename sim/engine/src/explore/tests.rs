@@ -7,7 +7,7 @@ use super::{
     member::{Event, Finding},
     oracles::broken,
     search::{Report, Search},
-    setup::Bootstrapped,
+    setup::InitialCluster,
 };
 use crate::{oracle::Oracle, scenario::Cluster};
 use iosdb_core::{Digest, Index, NodeId, View};
@@ -24,7 +24,7 @@ fn searched(setup: &Setup, jobs: usize) -> Report {
 }
 
 #[test]
-fn a_search_is_complete_and_the_same_with_any_number_of_threads() {
+fn search_result_is_independent_of_thread_count() {
     let setup = setup(1, 1);
     let report = searched(&setup, 1);
     assert_eq!((report.left, &report.found), (0, &None));
@@ -33,19 +33,19 @@ fn a_search_is_complete_and_the_same_with_any_number_of_threads() {
 }
 
 #[test]
-fn a_search_of_a_change_reaches_the_votes_of_the_new_members() {
+fn membership_change_search_reaches_new_voters() {
     let cluster = Cluster { nodes: 4, spares: 1, window: 1, ..Cluster::default() };
     let mut search = Search::new(&Setup { cluster, indexes: 2, ..setup(1, 0) }, 1).unwrap();
     assert_eq!(search.run(&|report| report.states > 50_000).found, None);
-    let records = |id| search.known.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.record);
+    let records = |id| search.tables.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.record);
     let accepts = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
     assert_eq!([0, 1, 2, 3].map(accepts), [true, true, false, true]);
     assert!(records(0).any(|record| record.executed.contains_key(&Index(2))));
 }
 
 #[test]
-fn oracles_fire_on_what_was_ever_accepted() {
-    let Bootstrapped { mut members, around } = setup(2, 0).bootstrap().unwrap();
+fn oracles_check_all_past_acceptances() {
+    let InitialCluster { mut members, env } = setup(2, 0).bootstrap().unwrap();
     let view = |round| View { round, node: NodeId(0) };
     let mut violation_in = |accepted: &[(usize, u64, u64)], committed: &[u64]| -> Option<Finding> {
         for member in &mut members {
@@ -55,7 +55,7 @@ fn oracles_fire_on_what_was_ever_accepted() {
             members[*member].record.accepted.insert((Index(1), view(*round), Digest(*digest)));
         }
         members[0].record.committed = committed.iter().map(|digest| (Index(1), Digest(*digest))).collect();
-        broken(&members.iter().collect::<Vec<_>>(), &around.quorums)
+        broken(&members.iter().collect::<Vec<_>>(), &env.quorums)
     };
     assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (2, 2, 8)], &[7]), None);
     assert_eq!(violation_in(&[(0, 1, 7), (1, 1, 7), (1, 2, 8), (2, 2, 8)], &[]).unwrap().0, Oracle::Agreement);
@@ -63,7 +63,7 @@ fn oracles_fire_on_what_was_ever_accepted() {
 }
 
 #[test]
-fn steps_read_back_and_run() {
+fn trail_round_trips_and_replays() {
     let text = "ios-exploration 1\nexpect ok\ncluster explicit_commit=on\ncrashes 1\nstand 1.n0\nsync n0\n\
                 deliver n0>n2 Prepare view=1.n0 index=1\nsync n2\ndeliver n2>n0 Promise view=1.n0 index=1\nwrite n0\n\
                 deliver n0>n2 Accept view=1.n0 index=1 late\ncrash n2 variant=1\nsync n0\n\
@@ -80,9 +80,9 @@ fn steps_read_back_and_run() {
 }
 
 #[test]
-fn everything_dropped_from_a_node_is_there() {
-    let Bootstrapped { members, around } = setup(1, 0).bootstrap().unwrap();
-    let leader = &members[0].after(&Event::Stand { view: View { round: 1, node: NodeId(0) } }, &around)[0].0;
+fn dropped_fields_exist_in_node() {
+    let InitialCluster { members, env } = setup(1, 0).bootstrap().unwrap();
+    let leader = &members[0].after(&Event::Campaign { view: View { round: 1, node: NodeId(0) } }, &env)[0].0;
     let text = leader.text();
     for (name, _) in DROPPED {
         assert!(text.contains(&format!(" {name}: ")), "no field of a node is called {name} any more");

@@ -14,13 +14,13 @@
 //! ```
 //! `deliver` names a message like a scenario's `set drop` does; with `late`, the receiver's process was paused before.
 
-use crate::scenario::{Delivery, End, Override, Scenario, event::Subject, parse};
+use crate::scenario::{Delivery, Endpoint, Override, Scenario, event::Subject, parse};
 use iosdb_core::{Index, NodeId, View};
 use std::{fmt, str::FromStr};
 
 const HEAD: &str = "ios-exploration 1";
 
-/// Whether a text is a trail and no scenario.
+/// Whether a text is a trail rather than a scenario.
 pub fn is_trail(text: &str) -> bool {
     text.lines().next().is_some_and(|line| line.trim_end() == HEAD)
 }
@@ -29,7 +29,7 @@ pub fn is_trail(text: &str) -> bool {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// The election timer of the view's node fires, and its pre-vote succeeds.
-    Stand(View),
+    Campaign(View),
     /// A client sends a write to a member.
     Write(NodeId),
     /// A member's disk completes its operations.
@@ -40,12 +40,12 @@ pub enum Step {
     Deliver { from: NodeId, to: NodeId, subject: Subject, nth: u32, late: bool },
 }
 
-/// The steps, and what they need.
+/// A sequence of steps with its cluster settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trail {
     /// Its cluster and its expectation; everything else has no meaning.
     pub scenario: Scenario,
-    /// The number of crashes after which disks are quick.
+    /// The number of crashes after which disk operations complete at once.
     pub crashes: u8,
     pub steps: Vec<Step>,
 }
@@ -73,14 +73,14 @@ impl fmt::Display for Trail {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Step::Stand(view) => write!(f, "stand {view}"),
+            Step::Campaign(view) => write!(f, "stand {view}"),
             Step::Write(node) => write!(f, "write {node}"),
             Step::Sync(node) => write!(f, "sync {node}"),
             Step::Crash { node, variant } => write!(f, "crash {node} variant={variant}"),
             Step::Deliver { from, to, subject, nth, late } => {
                 let which = Override::Message {
-                    from: Some(End::Node(*from)),
-                    to: Some(End::Node(*to)),
+                    from: Some(Endpoint::Node(*from)),
+                    to: Some(Endpoint::Node(*to)),
                     kind: Some(subject.kind),
                     view: subject.view,
                     index: subject.index.map(|index| index.0),
@@ -113,7 +113,7 @@ impl FromStr for Trail {
                 "crashes" => rest.parse().map(|crashes| trail.crashes = crashes).map_err(|_| "how many?".to_string()),
                 _ => step(name, rest).map(|step| trail.steps.push(step)),
             };
-            parsed.map_err(|problem| format!("line {}: {problem}", number + 1))?;
+            parsed.map_err(|error| format!("line {}: {error}", number + 1))?;
         }
         trail.scenario = parsed(&settings)?;
         Ok(trail)
@@ -122,7 +122,7 @@ impl FromStr for Trail {
 
 /// Parses lines of a scenario.
 pub fn parsed(lines: &str) -> Result<Scenario, String> {
-    format!("ios-scenario 1\n{lines}\n").parse().map_err(|error: crate::scenario::ParseError| error.problem)
+    format!("ios-scenario 1\n{lines}\n").parse().map_err(|error: crate::scenario::ParseError| error.message)
 }
 
 fn step(name: &str, rest: &str) -> Result<Step, String> {
@@ -133,7 +133,7 @@ fn step(name: &str, rest: &str) -> Result<Step, String> {
     match name {
         "stand" => match parse::view(rest)? {
             view if view.round_within() == 0 => Err("rounds are numbers from 1".into()),
-            view => Ok(Step::Stand(view)),
+            view => Ok(Step::Campaign(view)),
         },
         "write" => node(rest).map(Step::Write),
         "sync" => node(rest).map(Step::Sync),
@@ -146,8 +146,8 @@ fn step(name: &str, rest: &str) -> Result<Step, String> {
             let (which, late) = rest.strip_suffix(" late").map_or((rest, false), |which| (which, true));
             match parsed(&format!("set drop {which}"))?.overrides.pop() {
                 Some(Override::Message {
-                    from: Some(End::Node(from)),
-                    to: Some(End::Node(to)),
+                    from: Some(Endpoint::Node(from)),
+                    to: Some(Endpoint::Node(to)),
                     kind: Some(kind),
                     view,
                     index,

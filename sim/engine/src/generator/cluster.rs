@@ -4,9 +4,9 @@ use super::draw::{Draw, two_digits};
 use crate::scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload};
 use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, Thrifty, journal::segment_bytes_min};
 
-pub(super) fn cluster(draw: &mut Draw, aside: &mut Draw) -> Cluster {
+pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     let mut cluster = Cluster { nodes: *draw.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]), ..Cluster::default() };
-    if aside.one_in(100) {
+    if substream.one_in(100) {
         cluster.nodes = NODES_MAX;
     }
     let nodes = u64::from(cluster.nodes);
@@ -28,8 +28,8 @@ pub(super) fn cluster(draw: &mut Draw, aside: &mut Draw) -> Cluster {
     if draw.one_in(3) {
         cluster.session_ttl = Span(draw.log_time(Span::millis(200).0, Span::secs(5).0));
     }
-    if aside.coin() {
-        cluster.history_bytes = aside.log(200, 20_000);
+    if substream.coin() {
+        cluster.history_bytes = substream.log(200, 20_000);
     }
     cluster.client_retry = Span(draw.log_time(Span::millis(40).0, Span::millis(500).0));
     let deadline = draw.log_time(Span::millis(200).0, Span::secs(8).0);
@@ -44,7 +44,7 @@ pub(super) fn cluster(draw: &mut Draw, aside: &mut Draw) -> Cluster {
     options.explicit_commit = draw.coin();
     options.thrifty = match draw.one_in(3) {
         true => Thrifty::On,
-        false if aside.coin() => Thrifty::Auto,
+        false if substream.coin() => Thrifty::Auto,
         false => Thrifty::Off,
     };
     options.participant = if draw.one_in(3) { Participant::Forward } else { Participant::Redirect };
@@ -58,8 +58,9 @@ pub(super) fn cluster(draw: &mut Draw, aside: &mut Draw) -> Cluster {
     options.reads_max = if draw.one_in(5) { draw.log(1, 16) as usize } else { options.reads_max };
     options.snapshot_interval = if draw.one_in(4) { 0 } else { draw.log(1, 64) };
     options.length = if draw.one_in(3) { draw.log(32, 512) } else { options.length };
-    options.snapshot_growth = if aside.one_in(4) { aside.log(1 << 8, 1 << 13) } else { options.snapshot_growth };
-    options.length_bytes = if aside.one_in(4) { aside.log(1 << 10, 1 << 14) } else { options.length_bytes };
+    options.snapshot_growth =
+        if substream.one_in(4) { substream.log(1 << 8, 1 << 13) } else { options.snapshot_growth };
+    options.length_bytes = if substream.one_in(4) { substream.log(1 << 10, 1 << 14) } else { options.length_bytes };
     options.snapshot_block = draw.log(64, 1024) as u32;
     if options.length < 64 {
         // A transfer of many blocks would take longer than such a short log lasts, and would restart for ever.

@@ -9,7 +9,7 @@
 use super::draw::Draw;
 use crate::{
     scenario::{
-        Action, Condition, Delivery, EventKind, Line, MessageKind, Override, Scenario, Target, Trigger, Who,
+        Action, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target, Trigger,
         faults::Isolate,
     },
     world::{Moment, World},
@@ -18,8 +18,8 @@ use iosdb_core::{Span, View};
 
 /// Number of leaders that are interrupted at the index.
 const LEADERS: u64 = 3;
-/// How long a run must go on after a leader was cut off, in election timeouts.
-const AFTERWARDS: u64 = 8;
+/// How long a run must continue after a leader was cut off, in election timeouts.
+const TAIL_TIMEOUTS: u64 = 8;
 
 /// Adds these faults. It stops early if no next leader proposes at the index in time.
 pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
@@ -31,7 +31,7 @@ pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
     let mut last: Option<Moment> = None;
     for _ in 0..LEADERS {
         let mut start = scenario.clone();
-        start.run = last.map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(AFTERWARDS));
+        start.run = last.map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
         let moments = world.moments(&start);
         let proposals = moments.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
         let next = match last {
@@ -42,17 +42,17 @@ pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
         };
         let Some(moment) = next else { break };
         interrupt(draw, scenario, &moment);
-        scenario.run = scenario.run.max(Span(moment.time.0) + timeout.times(AFTERWARDS));
+        scenario.run = scenario.run.max(Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
         last = Some(moment);
     }
 }
 
-/// Cuts a leader off right after its proposal. What it has sent about this index arrives late, or not at all.
+/// Cuts a leader off right after its proposal. Its messages about this index arrive late, or not at all.
 fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
     let mut late = |kind: MessageKind, view: Option<View>| {
-        let effect = Delivery::Delay(Span(draw.log_time(timeout / 2, timeout * AFTERWARDS)));
+        let effect = Delivery::Delay(Span(draw.log_time(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {
             from: None,
             to: None,
@@ -66,7 +66,7 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     late(MessageKind::Accept, view);
     late(MessageKind::Accepted, view);
     let trigger = Trigger {
-        who: Who::Node(moment.event.node),
+        who: NodeSelector::Node(moment.event.node),
         event: EventKind::Proposes,
         index: index.map(|index| index.0),
         view,
@@ -86,7 +86,7 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
-    fn messages_arrive_after_three_views_have_stored_something() {
+    fn late_message_arrives_after_three_views() {
         check_situations(contested_index, &[(Mark::LateAfterThreeViews, 12)]);
     }
 }

@@ -12,15 +12,15 @@ pub(crate) fn two_digits(number: u64) -> u64 {
     number / unit * unit
 }
 
-/// Decisions drawn from separate sequences.
+/// Independent random streams of a seed, one for each of these decisions.
 #[derive(Clone, Copy)]
 #[repr(u64)]
-pub(crate) enum Aside {
+pub(crate) enum Substream {
     /// Whether a member outside the core loses its disk.
     Outsider = 1,
     /// Whether the plan is developed by a guided campaign, and how.
     Guidance,
-    /// Whether a disk lies, and when the power loss follows.
+    /// Whether a disk lies about syncs, and when the power loss follows.
     Lie,
     /// Whether an old copy of a disk is restored, and how old it is.
     Copy,
@@ -32,7 +32,7 @@ pub(crate) enum Aside {
     Watches,
     /// Whether damage goes from member to member.
     Repairs,
-    /// Whether leaders hand over in difficult circumstances.
+    /// Whether leadership is transferred under faults.
     Handovers,
     /// Whether several leaders are interrupted at one index.
     Contest,
@@ -42,13 +42,13 @@ pub(crate) enum Aside {
     Changes,
     /// Whether the log is bounded by its size in bytes, and how tightly.
     Bytes = 16,
-    /// The number of clients that move money.
+    /// The number of bank clients.
     Bank,
     /// Whether the cluster begins with the state of a backup.
     Restored,
-    /// Whether members run programs of different levels.
+    /// Whether the run includes a rolling upgrade.
     Upgrades,
-    /// Whether resources are tight, and how.
+    /// Whether resources are limited, and how.
     Overload,
     /// What lockers claim, and who observes them.
     Claims,
@@ -66,7 +66,7 @@ impl Draw {
     }
 
     /// A separate sequence of the same seed. Draws from it do not change any draw of the main sequence.
-    pub(crate) fn aside(seed: u64, what: Aside) -> Self {
+    pub(crate) fn substream(seed: u64, what: Substream) -> Self {
         let mut draw = Self::new(seed);
         draw.rng.set_stream(what as u64);
         draw

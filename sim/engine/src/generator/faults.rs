@@ -2,25 +2,25 @@
 //! phase.
 
 use super::{
-    Kinds,
+    FaultKinds,
     draw::{Draw, two_digits},
     links::order,
     single_faults::single_faults,
 };
 use crate::{
     scenario::{
-        Action, Cluster, Condition, Delivery, End, EventKind, Line, Liveness, MessageKind, Override, Percent, Scenario,
-        Target, Trigger, Who,
+        Action, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Liveness, MessageKind, NodeSelector, Override,
+        Percent, Scenario, Target, Trigger,
         faults::{
             CopyDisk, Crash, CrashAll, Damage, Isolate, Lie, Partition, Pause, Power, Ppm, RestoreDisk, Rot, RotPart,
             Sides, Skew, WipeDisk,
         },
     },
-    world::fault_budget::spares_somebody,
+    world::fault_budget::has_honest_intersection,
 };
 use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 
-/// A lease, with clocks that are as wrong as it permits, which is often far worse than real hardware.
+/// Enables a leader lease, with the largest clock drift that it permits. That is often far worse than real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let worst = if draw.coin() { draw.log(1_000, 100_000) as i32 } else { 100_000 };
     if draw.coin() {
@@ -31,7 +31,7 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let mut duration = draw.log_time(heartbeat.0 * 2, election_timeout.0 * 2);
     if draw.coin() && scenario.cluster.nodes > 1 {
         lease_attack(draw, scenario, worst);
-        // A lease matters most if it ends just when the other members begin to miss their leader.
+        // A lease matters most if it ends just at the election timeout of the other members.
         if draw.coin() {
             duration = two_digits(draw.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
         }
@@ -55,34 +55,34 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst: i32) {
     let timeout = cluster.options.election_timeout.0;
     let nodes = cluster.members();
     *clocks = nodes.iter().map(|node| (*node, worst)).collect();
-    let captive = cluster.clients > 1 || draw.coin();
+    let splits_clients = cluster.clients > 1 || draw.coin();
     for leader in &nodes {
         let mut act = |delay: u64, action: Action| {
-            let (who, event) = (Who::Node(*leader), EventKind::Leads);
+            let (who, event) = (NodeSelector::Node(*leader), EventKind::Leads);
             let delay = Span(delay);
             let trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
         };
         act(0, Skew { node: Target::It, ppm: Ppm(-worst) }.into());
         let mut others: Vec<NodeId> = nodes.iter().copied().filter(|node| node != leader).collect();
-        let mut sides = [vec![End::Node(*leader)], others.iter().copied().map(End::Node).collect::<Vec<_>>()];
-        if captive {
-            sides[0].push(End::Client(0));
-            sides[1].extend((1..cluster.clients).map(End::Client));
+        let mut sides = [vec![Endpoint::Node(*leader)], others.iter().copied().map(Endpoint::Node).collect::<Vec<_>>()];
+        if splits_clients {
+            sides[0].push(Endpoint::Client(0));
+            sides[1].extend((1..cluster.clients).map(Endpoint::Client));
         }
-        let (at, back) = (draw.log_time(timeout / 8, timeout * 2), Some(Span(draw.log_time(timeout, timeout * 4))));
+        let (at, duration) = (draw.log_time(timeout / 8, timeout * 2), Some(Span(draw.log_time(timeout, timeout * 4))));
         if draw.coin() {
-            let heir = others.swap_remove(draw.range(0, others.len() as u64 - 1) as usize);
-            let groups = vec![vec![End::Node(*leader)], vec![End::Node(heir)]];
-            act(at - at / 2, Partition { sides: Sides { groups, oneway: false }, lasting: back.into() }.into());
+            let successor = others.swap_remove(draw.range(0, others.len() as u64 - 1) as usize);
+            let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
+            act(at - at / 2, Partition { sides: Sides { groups, oneway: false }, lasting: duration.into() }.into());
             let power = draw.coin();
             for other in others {
-                let back = Some(Span(draw.log_time(50_000, 2_000_000)));
-                act(at, Crash { node: Target::Node(other), power: Power(power), back }.into());
+                let duration = Some(Span(draw.log_time(50_000, 2_000_000)));
+                act(at, Crash { node: Target::Node(other), power: Power(power), restart_after: duration }.into());
             }
         }
         let sides = Sides { groups: sides.into(), oneway: draw.one_in(4) };
-        act(at, Partition { sides, lasting: back.into() }.into());
+        act(at, Partition { sides, lasting: duration.into() }.into());
     }
     workload.reads = Percent(*draw.pick(&[50, 90, 98]));
     workload.ops = 400;
@@ -110,14 +110,14 @@ pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
 }
 
 /// Collects random faults at random times.
-pub(crate) struct Random<'a> {
+pub(crate) struct RandomFaults<'a> {
     pub draw: &'a mut Draw,
-    pub kinds: &'a Kinds,
+    pub kinds: &'a FaultKinds,
     pub scenario: &'a Scenario,
     lines: Vec<(Time, Action)>,
 }
 
-impl Random<'_> {
+impl RandomFaults<'_> {
     /// Adds one fault.
     pub fn add(&mut self, at: Time, fault: impl Into<Action>) {
         self.lines.push((at, fault.into()));
@@ -128,15 +128,15 @@ impl Random<'_> {
         let run = self.scenario.run.0;
         for _ in 0..if wanted { self.draw.range(1, most) } else { 0 } {
             let at = Time(self.draw.time(0, run * 9 / 10));
-            let back = Span(self.draw.log_time(Span::millis(2).0, run / 2));
-            self.lines.push((at, fault(self.draw, &self.scenario.cluster, back)));
+            let duration = Span(self.draw.log_time(Span::millis(2).0, run / 2));
+            self.lines.push((at, fault(self.draw, &self.scenario.cluster, duration)));
         }
     }
 }
 
-pub(super) fn plan(draw: &mut Draw, kinds: &Kinds, scenario: &mut Scenario) {
+pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
-    let mut random = Random { draw, kinds, scenario, lines: Vec::new() };
+    let mut random = RandomFaults { draw, kinds, scenario, lines: Vec::new() };
     if !kinds.calm {
         single_faults(&mut random);
     }
@@ -182,7 +182,7 @@ fn mid_step(draw: &mut Draw, run: Span) -> Line {
     };
     let most = if event == EventKind::Outputs { 4000 } else { 60 };
     let trigger = Trigger {
-        who: if draw.one_in(3) { Who::Leader } else { Who::Any },
+        who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event,
         index: None,
         view: None,
@@ -191,17 +191,17 @@ fn mid_step(draw: &mut Draw, run: Span) -> Line {
         before: draw.coin(),
         delay: if draw.one_in(4) { Span(draw.log_time(10_000, 10_000_000)) } else { Span::ZERO },
     };
-    let back = Some(Span(draw.log_time(Span::millis(2).0, run.0 / 4)));
+    let duration = Some(Span(draw.log_time(Span::millis(2).0, run.0 / 4)));
     Line {
         condition: Condition::Event(trigger),
-        action: Crash { node: Target::It, power: Power(draw.coin()), back }.into(),
+        action: Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
     }
 }
 
 /// A power loss during a disk operation, because only then can writes be lost or torn.
 fn mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
     let trigger = Trigger {
-        who: if draw.one_in(3) { Who::Leader } else { Who::Any },
+        who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event: EventKind::Writes,
         index: None,
         view: None,
@@ -210,15 +210,18 @@ fn mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
         before: false,
         delay: Span(draw.log_time(1_000, scenario.disk.latency.1.0)),
     };
-    let back = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
-    Line { condition: Condition::Event(trigger), action: Crash { node: Target::It, power: Power(true), back }.into() }
+    let duration = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
+    Line {
+        condition: Condition::Event(trigger),
+        action: Crash { node: Target::It, power: Power(true), restart_after: duration }.into(),
+    }
 }
 
 /// A power loss while a snapshot replaces part of the log, which takes several disk operations.
 fn mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
     use EventKind::{BeginsSnapshot, Installs, ReceivesSnapshot, TakesSnapshot};
     let trigger = Trigger {
-        who: Who::Any,
+        who: NodeSelector::Any,
         event: *draw.pick(&[BeginsSnapshot, BeginsSnapshot, TakesSnapshot, ReceivesSnapshot, Installs]),
         index: None,
         view: None,
@@ -227,8 +230,11 @@ fn mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
         before: false,
         delay: Span(draw.log_time(1_000, scenario.disk.latency.1.0 * 8)),
     };
-    let back = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
-    Line { condition: Condition::Event(trigger), action: Crash { node: Target::It, power: Power(true), back }.into() }
+    let duration = Some(Span(draw.log_time(Span::millis(2).0, scenario.run.0 / 4)));
+    Line {
+        condition: Condition::Event(trigger),
+        action: Crash { node: Target::It, power: Power(true), restart_after: duration }.into(),
+    }
 }
 
 /// Leaders that are lost in the middle of a broadcast, one after the other, and come back later. Each may leave a
@@ -240,7 +246,7 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(2, 8) {
         nth += draw.log(1, 32) as u32;
         let trigger = Trigger {
-            who: Who::Leader,
+            who: NodeSelector::Leader,
             event: EventKind::Sends(MessageKind::Accept),
             index: None,
             view: None,
@@ -249,11 +255,11 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
             before: true,
             delay: Span::ZERO,
         };
-        let back = Some(Span(draw.log_time(timeout, timeout * 4)));
+        let duration = Some(Span(draw.log_time(timeout, timeout * 4)));
         let action = match draw.range(0, 3) {
-            0 => Crash { node: Target::It, power: Power(draw.coin()), back }.into(),
-            1 => Pause { node: Target::It, lasting: back.into() }.into(),
-            _ => Isolate { node: Target::It, lasting: back.into() }.into(),
+            0 => Crash { node: Target::It, power: Power(draw.coin()), restart_after: duration }.into(),
+            1 => Pause { node: Target::It, lasting: duration.into() }.into(),
+            _ => Isolate { node: Target::It, lasting: duration.into() }.into(),
         };
         scenario.plan.push(Line { condition: Condition::Event(trigger), action });
     }
@@ -269,20 +275,20 @@ pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// The disk of one member may lie, once or twice, until a power loss. Only members are chosen whose knowledge is always
-/// shared by another member.
+/// The disk of one member may lie about syncs, once or twice, until a power loss. Only a member whose data always has a
+/// copy on another member is chosen.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("made to be legal");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    if !spares_somebody(&configuration, NodeSet::EMPTY.with(node)) || draw.one_in(4) {
+    if !has_honest_intersection(&configuration, NodeSet::EMPTY.with(node)) || draw.one_in(4) {
         return;
     }
     let timeout = scenario.cluster.options.election_timeout.0;
     for _ in 0..draw.range(1, 2) {
         let from = draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
         let shown = (from + draw.log_time(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
-        let back = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
-        let crash = Crash { node: Target::Node(node), power: Power(true), back }.into();
+        let duration = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
+        let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: duration }.into();
         let lie = Lie { node: Target::Node(node) }.into();
         for (at, action) in [(from, lie), (shown, crash)] {
             scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
@@ -296,8 +302,8 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
 pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (core, configuration) = (scenario.core(), scenario.cluster.configuration().expect("made to be legal"));
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
-    let unseen = spares_somebody(&configuration, NodeSet::only(node)) && draw.coin();
-    if draw.coin() || !unseen && core.contains(&node) {
+    let undetectable = has_honest_intersection(&configuration, NodeSet::only(node)) && draw.coin();
+    if draw.coin() || !undetectable && core.contains(&node) {
         return;
     }
     let (run, target) = (scenario.run.0, Target::Node(node));
@@ -308,10 +314,10 @@ pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     act(copied, CopyDisk { node: target }.into());
     let mut at = copied;
     let pause = |draw: &mut Draw| draw.log_time(Span::millis(1).0, run / 8);
-    for _ in 0..if unseen { 0 } else { draw.range(2, 3) } {
+    for _ in 0..if undetectable { 0 } else { draw.range(2, 3) } {
         at += pause(draw);
-        let back = Some(Span(draw.log_time(Span::millis(1).0, Span::millis(50).0)));
-        act(at, Crash { node: target, power: Power(draw.coin()), back }.into());
+        let duration = Some(Span(draw.log_time(Span::millis(1).0, Span::millis(50).0)));
+        act(at, Crash { node: target, power: Power(draw.coin()), restart_after: duration }.into());
     }
     act(at + Span::millis(60).0 + pause(draw), RestoreDisk { node: target }.into());
 }
@@ -331,14 +337,14 @@ pub(super) fn beyond(draw: &mut Draw, scenario: &mut Scenario) {
     }
     if draw.coin() {
         let at = Time(draw.time(scenario.run.0 / 2, scenario.run.0 * 9 / 10));
-        let action = CrashAll { power: Power(draw.coin()), back: Some(Span::millis(5)) }.into();
+        let action = CrashAll { power: Power(draw.coin()), restart_after: Some(Span::millis(5)) }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
 }
 
 /// Every message of one kind arrives a second time, after about the time it takes to replace a leader, while leaders
-/// keep failing. A member that does not match answers with its requests would count such a copy for another request.
-pub(super) fn late_answers(draw: &mut Draw, scenario: &mut Scenario) {
+/// keep failing. A member that does not match replies with its requests would count such a copy for another request.
+pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};
     let kind = *draw.pick(&[
         Accepted,
@@ -378,8 +384,9 @@ pub(super) fn rotten_segment(draw: &mut Draw, scenario: &mut Scenario) {
     let crash = at + Span(draw.log_time(10_000, Span::millis(50).0));
     let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable]);
     let rot = Rot { node, part: RotPart::Segment, index: None, damage }.into();
-    let back = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
-    for (at, action) in [(at, rot), (crash, Crash { node, power: Power(draw.coin()), back }.into())] {
+    let duration = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
+    for (at, action) in [(at, rot), (crash, Crash { node, power: Power(draw.coin()), restart_after: duration }.into())]
+    {
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
 }
@@ -398,7 +405,7 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
     }
-    let back = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
-    let action = Crash { node, power: Power(draw.coin()), back }.into();
+    let duration = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
+    let action = Crash { node, power: Power(draw.coin()), restart_after: duration }.into();
     scenario.plan.push(Line { condition: Condition::At(crash), action });
 }

@@ -21,37 +21,37 @@ const RUNS_MAX: usize = 96;
 /// No further run starts after this many events, because some clusters are large or busy.
 const EVENTS_MAX: u64 = 400_000;
 /// Percentage of runs that start with new random faults instead of a kept plan.
-const ANEW: u64 = 10;
+const FRESH_PLAN_PERCENT: u64 = 10;
 /// Number of runs that are kept as a base for changes: those that reached the most new states.
-const KEPT_MAX: usize = 8;
+const CORPUS_MAX: usize = 8;
 /// Maximum number of lines in a plan. When another one is added, the first is removed.
 const LINES_MAX: usize = 8;
 
 /// A run that reached new states, and the points where it did.
-struct Kept {
+struct CorpusEntry {
     scenario: Scenario,
     fresh: Vec<Point>,
 }
 
-/// Replaces the plan, and possibly the seed, by the last one of a campaign that reached a new state, or by the first
-/// one that violates a property.
+/// Runs a campaign, and replaces the plan (and possibly the seed) by the first one that violates a property, or else by
+/// the last one that reached a new state.
 pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
-    *scenario = campaign(draw, scenario, ANEW, &mut BTreeSet::new());
+    *scenario = campaign(draw, scenario, FRESH_PLAN_PERCENT, &mut BTreeSet::new());
 }
 
-/// Runs a campaign. `known` are the states reached before; new ones are added. `anew` is the percentage of runs that
-/// start from an empty plan.
-fn campaign(draw: &mut Draw, base: &Scenario, anew: u64, known: &mut BTreeSet<u64>) -> Scenario {
+/// Runs a campaign. `known` are the states reached before; new ones are added. `fresh_plan_percent` is the percentage
+/// of runs that start from an empty plan.
+fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &mut BTreeSet<u64>) -> Scenario {
     let mut world = World::default();
-    let mut kept: Vec<Kept> = Vec::new();
+    let mut corpus: Vec<CorpusEntry> = Vec::new();
     let mut last = base.clone();
     let mut events = 0;
     for _ in 0..RUNS_MAX {
         let mut scenario = base.clone();
-        if kept.is_empty() || draw.range(1, 100) <= anew {
+        if corpus.is_empty() || draw.range(1, 100) <= fresh_plan_percent {
             few_points(draw, &mut scenario);
         } else {
-            scenario = changed(draw, kept.as_slice());
+            scenario = mutate(draw, corpus.as_slice());
         }
         let (steps, outcome) = world.steps(&scenario);
         if outcome.violation.is_some() {
@@ -65,15 +65,15 @@ fn campaign(draw: &mut Draw, base: &Scenario, anew: u64, known: &mut BTreeSet<u6
         let fresh: Vec<Point> = steps.iter().filter(new).map(|step| Point::of(step, &steps)).collect();
         if !fresh.is_empty() {
             last.clone_from(&scenario);
-            keep(&mut kept, Kept { scenario, fresh });
+            add_to_corpus(&mut corpus, CorpusEntry { scenario, fresh });
         }
     }
     last
 }
 
 /// A copy of one kept run with one change.
-fn changed(draw: &mut Draw, kept: &[Kept]) -> Scenario {
-    let Kept { scenario, fresh } = draw.pick(kept);
+fn mutate(draw: &mut Draw, corpus: &[CorpusEntry]) -> Scenario {
+    let CorpusEntry { scenario, fresh } = draw.pick(corpus);
     let mut scenario = scenario.clone();
     let lines = scenario.plan.len();
     match draw.range(0, 9) {
@@ -92,31 +92,31 @@ fn changed(draw: &mut Draw, kept: &[Kept]) -> Scenario {
 }
 
 /// Adds a run. If there are too many, drops the one that reached the fewest new states.
-fn keep(kept: &mut Vec<Kept>, new: Kept) {
-    kept.push(new);
-    if kept.len() > KEPT_MAX {
-        let least = (0..kept.len()).min_by_key(|position| kept[*position].fresh.len());
-        kept.remove(least.expect("more than a few"));
+fn add_to_corpus(corpus: &mut Vec<CorpusEntry>, new: CorpusEntry) {
+    corpus.push(new);
+    if corpus.len() > CORPUS_MAX {
+        let least = (0..corpus.len()).min_by_key(|position| corpus[*position].fresh.len());
+        corpus.remove(least.expect("more than a few"));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::generator::{Profile, draw::Aside, generate};
+    use crate::generator::{Profile, draw::Substream, generate};
 
     #[test]
-    fn guided_runs_reach_more_states_than_as_many_blind_ones() {
-        let reached = |anew: u64| -> usize {
+    fn guided_runs_reach_more_states_than_random_runs() {
+        let reached = |fresh_plan_percent: u64| -> usize {
             let campaign = |seed| {
                 let mut known = BTreeSet::new();
                 let base = generate(Profile::Swarm, seed);
-                campaign(&mut Draw::aside(seed, Aside::Guidance), &base, anew, &mut known);
+                campaign(&mut Draw::substream(seed, Substream::Guidance), &base, fresh_plan_percent, &mut known);
                 known.len()
             };
             (0..3).map(campaign).sum()
         };
-        let (guided, blind) = (reached(ANEW), reached(100));
+        let (guided, blind) = (reached(FRESH_PLAN_PERCENT), reached(100));
         assert!(guided * 10 > blind * 12, "{guided} against {blind}");
     }
 }

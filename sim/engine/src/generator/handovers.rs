@@ -3,7 +3,8 @@
 
 use super::draw::Draw;
 use crate::scenario::{
-    Action, Condition, Delivery, End, EventKind, Line, MessageKind, Override, Percent, Scenario, Target, Trigger, Who,
+    Action, Condition, Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Percent, Scenario,
+    Target, Trigger,
     faults::{Blocked, Crash, Damage, FillDisk, Partition, Pause, Power, Rot, RotPart, Sides, Transfer},
 };
 use iosdb_core::{NodeId, Span, Time};
@@ -15,12 +16,12 @@ pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
         return;
     }
     if scenario.cluster.lease.is_some() && !draw.one_in(4) {
-        return silenced_leaders(draw, scenario);
+        return unreachable_old_leaders(draw, scenario);
     }
     match draw.range(0, 4) {
         0..=2 => damaged_successor(draw, scenario),
         3 => blocked_quorum(draw, scenario),
-        _ => silenced_leaders(draw, scenario),
+        _ => unreachable_old_leaders(draw, scenario),
     }
 }
 
@@ -33,7 +34,7 @@ fn at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
 }
 
 /// A member loses its snapshot or part of its log and restarts. Transfers to it follow while it repairs itself, which
-/// takes long because its peers' answers do.
+/// takes long because its peers' replies are delayed.
 fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let successor = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -41,7 +42,7 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     for kind in [MessageKind::Entries, MessageKind::SnapshotOffer] {
         scenario.overrides.push(Override::Message {
             from: None,
-            to: Some(End::Node(successor)),
+            to: Some(Endpoint::Node(successor)),
             kind: Some(kind),
             view: None,
             index: None,
@@ -53,9 +54,9 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
         let mut time = draw.time(run / 8, run * 7 / 8);
         let part = *draw.pick(&[RotPart::Snapshot, RotPart::Snapshot, RotPart::Segment]);
         at(scenario, time, Rot { node, part, index: None, damage: Damage::Whole });
-        let back = draw.log_time(50_000, Span::millis(5).0);
-        at(scenario, time + 1_000, Crash { node, power: Power(draw.coin()), back: Some(Span(back)) });
-        time += back;
+        let restart_after = draw.log_time(50_000, Span::millis(5).0);
+        at(scenario, time + 1_000, Crash { node, power: Power(draw.coin()), restart_after: Some(Span(restart_after)) });
+        time += restart_after;
         for _ in 0..draw.range(4, 12) {
             time += draw.log_time(Span::millis(1).0, timeout / 4);
             at(scenario, time, Transfer { node: Target::Leader, to: Some(successor) });
@@ -86,7 +87,7 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Leaders are asked to hand over. Within milliseconds after one has done so, it is paused, or cut off from the other
 /// members together with a client that reads there.
-fn silenced_leaders(draw: &mut Draw, scenario: &mut Scenario) {
+fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);
     for _ in 0..draw.range(2, 8) {
@@ -95,11 +96,11 @@ fn silenced_leaders(draw: &mut Draw, scenario: &mut Scenario) {
         at(scenario, time, Transfer { node: Target::Leader, to });
     }
     for leader in &nodes {
-        let others = nodes.iter().copied().filter(|node| node != leader).map(End::Node);
-        let mut groups = vec![vec![End::Node(*leader)], others.collect::<Vec<_>>()];
+        let others = nodes.iter().copied().filter(|node| node != leader).map(Endpoint::Node);
+        let mut groups = vec![vec![Endpoint::Node(*leader)], others.collect::<Vec<_>>()];
         if clients > 1 {
-            groups[0].push(End::Client(0));
-            groups[1].extend((1..clients).map(End::Client));
+            groups[0].push(Endpoint::Client(0));
+            groups[1].extend((1..clients).map(Endpoint::Client));
         }
         let lasting = Some(Span(draw.log_time(timeout / 4, timeout * 4)));
         let action = match draw.one_in(3) {
@@ -108,7 +109,7 @@ fn silenced_leaders(draw: &mut Draw, scenario: &mut Scenario) {
         };
         let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_time(10_000, Span::millis(8).0)) };
         let trigger = Trigger {
-            who: Who::Node(*leader),
+            who: NodeSelector::Node(*leader),
             event: EventKind::Sends(MessageKind::Transfer),
             index: None,
             view: None,
@@ -128,9 +129,9 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
-    fn each_circumstance_comes_about() {
+    fn each_transfer_situation_is_reached() {
         check_situations(damaged_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
         check_situations(blocked_quorum, &[(Mark::TransferWithoutQuorum, 12)]);
-        check_situations(silenced_leaders, &[(Mark::TransferFromSilenced, 4)]);
+        check_situations(unreachable_old_leaders, &[(Mark::TransferFromSilenced, 4)]);
     }
 }

@@ -1,4 +1,4 @@
-//! Half of all seeds set a few settings to an end of their range ([`crate::coverage::limits`]).
+//! Half of all seeds set a few settings to a boundary value ([`crate::coverage::limits`]).
 
 use super::draw::Draw;
 use crate::{
@@ -10,7 +10,7 @@ use iosdb_core::journal::segment_bytes_min;
 /// Bytes by which locks and transfers lengthen the history in a millisecond. Most runs need less.
 const LOCK_BYTES: u64 = 16;
 
-/// In half of all seeds, sets one to three settings to an end of their range.
+/// In half of all seeds, sets one to three settings to a boundary value.
 pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     for _ in 0..if draw.coin() { draw.range(1, 3) } else { 0 } {
@@ -20,18 +20,18 @@ pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
         let set = if position < CLUSTER.len() { cluster.set(key, end) } else { workload.set(key, end) };
         set.expect("a known key").expect("a valid value");
     }
-    keep_going(cluster, workload);
+    relax_blocking_limits(cluster, workload);
 }
 
-/// Loosens limits that would keep the cluster from its work, given the other settings.
-fn keep_going(cluster: &mut Cluster, workload: &Workload) {
+/// Relaxes limits that would block progress, given the other settings.
+fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
     // With index exclusivity, every new leader proposes a whole window of no-ops. If one member can elect a leader, the
     // next one may come before that is done.
     if cluster.index_exclusivity {
         cluster.window = cluster.window.min(64);
     }
     let options = &mut cluster.options;
-    // With the shortest queue, some clients would never get a turn.
+    // With the shortest queue, some clients would starve.
     let pending = (usize::from(cluster.clients) * usize::from(workload.in_flight)).min(workload.ops as usize);
     options.queue_max = options.queue_max.max(pending / 64);
     options.reads_max = options.reads_max.max(pending / 64);
@@ -43,9 +43,9 @@ fn keep_going(cluster: &mut Cluster, workload: &Workload) {
     }
 }
 
-/// Enlarges the blocks of snapshots, so that each takes at most 64. A snapshot must be written and sent before the log
-/// is full, or the leader refuses all requests until it is. It holds the keys and the history of changes, also those of
-/// locks and transfers. So this comes when the length of the history and of the run is final.
+/// Enlarges the blocks of snapshots, so that a snapshot has at most 64. A snapshot must be written and sent before the
+/// log is full, or the leader refuses all requests until it is. It holds the keys and the history of changes, also
+/// those of locks and transfers. So this runs after the lengths of the history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
     let of_locks = if workload.lockers > 0 || workload.bank_clients > 0 { run.0 / 1_000_000 * LOCK_BYTES } else { 0 };
@@ -58,12 +58,12 @@ pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut
 mod tests {
     use super::*;
     use crate::{
-        coverage::limits::{COUNT, met, names},
+        coverage::limits::{COUNT, covered, names},
         generator::{Profile, generate},
     };
 
     /// Numeric keys without a row in the tables: their ends depend on other settings, or are drawn anyway.
-    const ELSEWHERE: &[&str] = &[
+    const UNLISTED_KEYS: &[&str] = &[
         "nodes",
         "spares",
         "known_members",
@@ -84,7 +84,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_number_has_limits_and_a_band_of_seeds_meets_them() {
+    fn seeds_cover_limits_of_all_numeric_settings() {
         let is_number =
             |value: String| value.starts_with(|first: char| first.is_ascii_digit()) && !value.ends_with('%');
         let (cluster, workload) = (Cluster::default(), Workload::default());
@@ -92,10 +92,10 @@ mod tests {
         let numbers = numbers.chain(Workload::KEYS.iter().filter(|key| workload.get(key).is_some_and(is_number)));
         for key in numbers {
             let listed = CLUSTER.iter().chain(WORKLOAD).any(|(known, _)| known == key);
-            assert!(listed != ELSEWHERE.contains(key), "{key}");
+            assert!(listed != UNLISTED_KEYS.contains(key), "{key}");
         }
         let mut runs = [0; COUNT];
-        (0..2000).for_each(|seed| met(&generate(Profile::Swarm, seed)).for_each(|number| runs[number] += 1));
+        (0..2000).for_each(|seed| covered(&generate(Profile::Swarm, seed)).for_each(|number| runs[number] += 1));
         let rare: Vec<(String, i32)> = names().zip(runs).filter(|(_, runs)| *runs < 7).collect();
         assert!(rare.is_empty(), "{rare:?}");
     }

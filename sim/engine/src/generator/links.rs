@@ -2,16 +2,16 @@
 
 use super::draw::Draw;
 use crate::scenario::{
-    Action, Cluster, End, Flap, Lasting, Order, RankedBy, Scenario,
+    Action, Cluster, Endpoint, FaultDuration, Flap, Order, RankedBy, Scenario,
     faults::{Clog, Cut, Isolate, Partition, Rerank, Sides},
 };
 use iosdb_core::{NodeId, Span, Time};
 
 /// One time in eight the partition lasts until the liveness phase, and for ever around members outside the core. One
 /// time in four it recurs.
-pub(crate) fn partition(draw: &mut Draw, nodes: u8, back: Span) -> Action {
-    let lasting = lasting(draw, back);
-    let mut ends: Vec<End> = (0..nodes).map(|node| End::Node(NodeId(node))).collect();
+pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
+    let lasting = lasting(draw, duration);
+    let mut ends: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     for last in (1..ends.len()).rev() {
         ends.swap(last, draw.range(0, last as u64) as usize);
     }
@@ -34,22 +34,22 @@ pub(crate) fn partition(draw: &mut Draw, nodes: u8, back: Span) -> Action {
     }
 }
 
-fn lasting(draw: &mut Draw, back: Span) -> Lasting {
+fn lasting(draw: &mut Draw, duration: Span) -> FaultDuration {
     if draw.one_in(8) {
-        return Lasting::default();
+        return FaultDuration::default();
     }
     if !draw.one_in(4) {
-        return Some(back).into();
+        return Some(duration).into();
     }
     let times = draw.log(2, 16) as u32;
-    let hold = Span(draw.log_time(Span::millis(2).0, (back.0 / u64::from(times)).max(Span::millis(4).0)));
+    let hold = Span(draw.log_time(Span::millis(2).0, (duration.0 / u64::from(times)).max(Span::millis(4).0)));
     let gap = Span(draw.log_time(Span::millis(1).0, hold.0.max(Span::millis(2).0)));
-    Lasting { time: Some(hold), flap: Some(Flap { times, gap }) }
+    FaultDuration { time: Some(hold), flap: Some(Flap { times, gap }) }
 }
 
 /// Cuts all links except those of a ring. One time in three the ring is open (a chain), and one time in three it works
 /// in one direction only.
-fn off_the_ring(draw: &mut Draw, ends: &[End]) -> Vec<(End, End)> {
+fn off_the_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let (open, oneway) = (draw.one_in(3), draw.one_in(3));
     let last = ends.len() - 1;
     let next = |one: usize, other: usize| one + 1 == other || !open && (one, other) == (last, 0);
@@ -58,7 +58,7 @@ fn off_the_ring(draw: &mut Draw, ends: &[End]) -> Vec<(End, End)> {
 }
 
 /// A random set of single links, at least one.
-fn any_links(draw: &mut Draw, ends: &[End]) -> Vec<(End, End)> {
+fn any_links(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let sparse = draw.range(2, 5);
     let mut links = vec![(ends[0], ends[1])];
     let others = pairs(ends).map(|((_, from), (_, to))| (from, to)).filter(|link| *link != (ends[0], ends[1]));
@@ -67,21 +67,21 @@ fn any_links(draw: &mut Draw, ends: &[End]) -> Vec<(End, End)> {
 }
 
 /// All ordered pairs of different endpoints, with their positions.
-fn pairs(ends: &[End]) -> impl Iterator<Item = ((usize, End), (usize, End))> {
+fn pairs(ends: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (usize, Endpoint))> {
     let numbered = || ends.iter().copied().enumerate();
     numbered().flat_map(move |from| numbered().filter(move |to| to.0 != from.0).map(move |to| (from, to)))
 }
 
 /// A few links, including those of clients, or all links to or from one member.
-pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, back: Span) -> Action {
-    let lasting = lasting(draw, back);
-    let mut ends: Vec<End> = (0..cluster.nodes).map(|node| End::Node(NodeId(node))).collect();
+pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action {
+    let lasting = lasting(draw, duration);
+    let mut ends: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
     let hub = ends.swap_remove(draw.range(0, ends.len() as u64 - 1) as usize);
     let links = match draw.range(0, 4) {
         0 => ends.iter().map(|end| (hub, *end)).collect(),
         1 => ends.iter().map(|end| (*end, hub)).collect(),
         2 => {
-            let client = End::Client(draw.range(0, u64::from(cluster.clients) - 1) as u8);
+            let client = Endpoint::Client(draw.range(0, u64::from(cluster.clients) - 1) as u8);
             if draw.coin() { vec![(hub, client)] } else { vec![(client, hub)] }
         }
         3 => {
@@ -109,7 +109,7 @@ pub(crate) fn order(draw: &mut Draw, scenario: &mut Scenario) -> Vec<(Time, Acti
     (0..draw.range(0, 4)).map(|_| (Time(draw.time(0, scenario.run.0 * 9 / 10)), Rerank {}.into())).collect()
 }
 
-/// A limit on the messages under way on a link.
+/// A limit on the messages in flight on a link.
 pub(crate) fn queue(draw: &mut Draw) -> u32 {
     draw.log(1, 64) as u32
 }

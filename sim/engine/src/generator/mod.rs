@@ -27,14 +27,14 @@ use crate::scenario::{Action, ClaimKind, Cluster, Line, Order, Scenario, Workloa
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
-use draw::Aside;
 pub(crate) use draw::Draw;
-use faults::{beyond, late_answers, lease, liveness, lying_disk, old_copy, plan, rotten_segment, wiped_outsider};
+use draw::Substream;
+use faults::{beyond, late_replies, lease, liveness, lying_disk, old_copy, plan, rotten_segment, wiped_outsider};
 use guided::guided;
 use handovers::handovers;
 use iosdb_core::Span;
 use links::queue;
-use overload::{overloaded, squeezed};
+use overload::{add_burst, overloaded};
 use points::few_points;
 use rare::rare;
 use repairs::repairs;
@@ -73,18 +73,18 @@ impl Profile {
 }
 
 /// One seed out of this many is a guided campaign.
-const GUIDED: u64 = 2048;
+const GUIDED_ONE_IN: u64 = 2048;
 /// One seed out of this many has tight resources.
-const TIGHT: u64 = 6;
+const OVERLOAD_ONE_IN: u64 = 6;
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
         Profile::Swarm => {
             let mut scenario = ordinary(&mut draw, seed);
-            let mut aside = Draw::aside(seed, Aside::Guidance);
-            if aside.one_in(GUIDED) && !rare::has_long_timeouts(&scenario) {
-                guided(&mut aside, &mut scenario);
+            let mut substream = Draw::substream(seed, Substream::Guidance);
+            if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
+                guided(&mut substream, &mut scenario);
             }
             scenario
         }
@@ -93,9 +93,9 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             beyond(&mut draw, &mut scenario);
             scenario
         }
-        Profile::Overload => tight(&mut draw, &mut Draw::aside(seed, Aside::Overload), seed),
+        Profile::Overload => limited_resources(&mut draw, &mut Draw::substream(seed, Substream::Overload), seed),
         Profile::Calm => {
-            let cluster = cluster(&mut draw, &mut Draw::aside(seed, Aside::Bytes));
+            let cluster = cluster(&mut draw, &mut Draw::substream(seed, Substream::Bytes));
             let run = Scenario::default().run;
             let workload = workload(&mut draw, &cluster, run);
             Scenario { cluster, workload, seed, run, ..Scenario::default() }
@@ -113,29 +113,29 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             ..Scenario::default()
         },
     };
-    debug_assert_eq!(crate::scenario::check::problem(&scenario), None, "seed {seed}:\n{scenario}");
+    debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
     scenario
 }
 
 fn ordinary(draw: &mut Draw, seed: u64) -> Scenario {
-    let mut aside = Draw::aside(seed, Aside::Overload);
-    if aside.one_in(TIGHT) { tight(draw, &mut aside, seed) } else { swarm(draw, seed) }
+    let mut substream = Draw::substream(seed, Substream::Overload);
+    if substream.one_in(OVERLOAD_ONE_IN) { limited_resources(draw, &mut substream, seed) } else { swarm(draw, seed) }
 }
 
-/// Tight resources: for the whole run in a cluster that suits them, or for a while in any cluster.
-fn tight(draw: &mut Draw, aside: &mut Draw, seed: u64) -> Scenario {
-    if aside.coin() {
+/// Limited resources: for the whole run in a dedicated cluster, or temporarily in any cluster.
+fn limited_resources(draw: &mut Draw, substream: &mut Draw, seed: u64) -> Scenario {
+    if substream.coin() {
         return overloaded(draw, seed);
     }
     let mut scenario = swarm(draw, seed);
     if !rare::has_long_timeouts(&scenario) {
-        squeezed(aside, &mut scenario);
+        add_burst(substream, &mut scenario);
     }
     scenario
 }
 
 /// The kinds of faults that a seed may use.
-pub(crate) struct Kinds {
+pub(crate) struct FaultKinds {
     /// No faults at all.
     pub calm: bool,
     pub links: bool,
@@ -164,7 +164,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     let calm = draw.one_in(16);
     let leased = draw.one_in(3);
     let kinds = kinds(draw, calm, leased);
-    let cluster = cluster(draw, &mut Draw::aside(seed, Aside::Bytes));
+    let cluster = cluster(draw, &mut Draw::substream(seed, Substream::Bytes));
     let timeout = cluster.options.election_timeout;
     let run = Span(draw.log_time(Span::millis(800).0, Span::millis(4000).0));
     let mut scenario = Scenario {
@@ -180,60 +180,60 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     if kinds.clocks {
         scenario.clocks = clocks(draw, scenario.cluster.nodes);
     }
-    watches_and_locks(&mut Draw::aside(seed, Aside::Watches), &mut scenario.workload);
-    limits::at_limits(&mut Draw::aside(seed, Aside::Limits), &mut scenario);
+    watches_and_locks(&mut Draw::substream(seed, Substream::Watches), &mut scenario.workload);
+    limits::at_limits(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
     plan(draw, &kinds, &mut scenario);
     extend_timeouts(&mut scenario, kinds.slow || kinds.order);
     if leased {
         lease(draw, &mut scenario);
     }
-    scenario.workload.bank_clients = bank_clients(&mut Draw::aside(seed, Aside::Bank));
+    scenario.workload.bank_clients = bank_clients(&mut Draw::substream(seed, Substream::Bank));
     limit_locks(&mut scenario, leased || kinds.clock_jumps);
     if scenario.workload.lockers > 0 {
-        claims(&mut Draw::aside(seed, Aside::Claims), calm, &mut scenario.workload);
+        claims(&mut Draw::substream(seed, Substream::Claims), calm, &mut scenario.workload);
     }
     scenario.liveness = liveness(draw, &scenario.cluster);
     if draw.coin() {
         scenario.cluster.before_force = draw.log(1, 8) as u32;
     }
     damage(draw, &kinds, &mut scenario);
-    let mut aside = Draw::aside(seed, Aside::Outsider);
+    let mut substream = Draw::substream(seed, Substream::Outsider);
     if !calm {
-        wiped_outsider(&mut aside, &mut scenario);
+        wiped_outsider(&mut substream, &mut scenario);
         losing_disks(seed, &mut scenario);
     }
     short_queues(draw, &kinds, &mut scenario);
     // These change the cluster, so they come before a dry run.
-    scenario.cluster.restored = Draw::aside(seed, Aside::Restored).one_in(12);
-    scenario.cluster.upgrades = Draw::aside(seed, Aside::Upgrades).one_in(8);
+    scenario.cluster.restored = Draw::substream(seed, Substream::Restored).one_in(12);
+    scenario.cluster.upgrades = Draw::substream(seed, Substream::Upgrades).one_in(8);
     limits::keep_snapshots_short(&mut scenario);
     match draw.range(0, 7) {
         0 if !calm => few_points(draw, &mut scenario),
-        1 if !calm => late_answers(draw, &mut scenario),
+        1 if !calm => late_replies(draw, &mut scenario),
         _ => {}
     }
     if !calm {
-        aimed(&mut aside, seed, &mut scenario);
+        targeted_faults(&mut substream, seed, &mut scenario);
     }
     if scenario.order != Order::Independent {
         // These delays last for ever, and heartbeats alone would fill a shorter queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
-    begin_empty(&mut scenario);
-    changing(seed, calm, &mut scenario);
+    skip_restore_for_indexed_faults(&mut scenario);
+    plan_changes(seed, calm, &mut scenario);
     scenario
 }
 
-/// The log of a cluster that begins with the state of a backup starts late. Faults at early indexes would have no
-/// effect there.
-fn begin_empty(scenario: &mut Scenario) {
+/// A cluster restored from a backup starts at a high log index, where faults at early indexes have no effect. So a plan
+/// with such faults disables the restore.
+fn skip_restore_for_indexed_faults(scenario: &mut Scenario) {
     let names_index = |line: &Line| matches!(&line.action, Action::Rot(rot) if rot.index.is_some());
     scenario.cluster.restored &= !scenario.plan.iter().any(names_index);
 }
 
-fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> Kinds {
+fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> FaultKinds {
     let mut on = || draw.coin() && !calm;
-    Kinds {
+    FaultKinds {
         calm,
         links: on(),
         client_links: on(),
@@ -279,7 +279,7 @@ fn bank_clients(draw: &mut Draw) -> u8 {
     if draw.one_in(4) { draw.range(1, 4) as u8 } else { 0 }
 }
 
-/// The promises of leases to clients hold only while all clocks run at nearly the same rate.
+/// The guarantees of client leases hold only while all clocks run at nearly the same rate.
 fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, clocks_differ: bool) {
     if clocks_differ {
         workload.lockers = 0;
@@ -291,20 +291,20 @@ fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, clocks_differ:
 
 /// Faults in which a disk loses far more than a record. Each kind is drawn from a separate sequence.
 fn losing_disks(seed: u64, scenario: &mut Scenario) {
-    lying_disk(&mut Draw::aside(seed, Aside::Lie), scenario);
-    old_copy(&mut Draw::aside(seed, Aside::Copy), scenario);
-    rotten_segment(&mut Draw::aside(seed, Aside::Segment), scenario);
+    lying_disk(&mut Draw::substream(seed, Substream::Lie), scenario);
+    old_copy(&mut Draw::substream(seed, Substream::Copy), scenario);
+    rotten_segment(&mut Draw::substream(seed, Substream::Segment), scenario);
 }
 
 /// Faults that together produce a certain situation. Each kind is drawn from a separate sequence. The rare ones come
 /// last, because some of them exclude others.
-fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
-    for (aside, one_in, add_faults) in [
-        (Aside::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
-        (Aside::Handovers, 6, handovers),
-        (Aside::Contest, 40, contested_index),
+fn targeted_faults(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
+    for (substream, one_in, add_faults) in [
+        (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
+        (Substream::Handovers, 6, handovers),
+        (Substream::Contest, 40, contested_index),
     ] {
-        let mut draw = Draw::aside(seed, aside);
+        let mut draw = Draw::substream(seed, substream);
         if draw.one_in(one_in) {
             add_faults(&mut draw, scenario);
         }
@@ -312,8 +312,8 @@ fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     if outsider.one_in(8) {
         rare(outsider, scenario);
     }
-    // Takes away the faults that would reach the core, so it comes after all others.
-    let mut draw = Draw::aside(seed, Aside::Spared);
+    // This removes the faults that would reach the core, so it comes last.
+    let mut draw = Draw::substream(seed, Substream::Spared);
     if draw.one_in(12) && !rare::has_long_timeouts(scenario) {
         spared_core(&mut draw, scenario);
     }
@@ -321,16 +321,16 @@ fn aimed(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
 
 /// Half of all seeds plan changes of the configuration. Some of them have no leader in time, so a good third of all
 /// seeds commit one to three. Drawn last, because a change must suit everything else.
-fn changing(seed: u64, calm: bool, scenario: &mut Scenario) {
-    let mut draw = Draw::aside(seed, Aside::Changes);
-    // Most seeds with a cluster of their own for overload have none.
+fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
+    let mut draw = Draw::substream(seed, Substream::Changes);
+    // Slightly more than half, because most dedicated overload seeds have no change.
     if draw.range(1, 16) <= 9 {
         changes(&mut draw, scenario, calm);
     }
 }
 
-/// Links with room for few messages.
-fn short_queues(draw: &mut Draw, kinds: &Kinds, scenario: &mut Scenario) {
+/// Limits the queues of links to a few messages.
+fn short_queues(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     for family in [&mut scenario.network, &mut scenario.client_network] {
         if kinds.queues && draw.coin() {
             family.queue = queue(draw);
@@ -338,8 +338,8 @@ fn short_queues(draw: &mut Draw, kinds: &Kinds, scenario: &mut Scenario) {
     }
 }
 
-/// Messages whose bytes change on the way.
-fn damage(draw: &mut Draw, kinds: &Kinds, scenario: &mut Scenario) {
+/// Corrupts messages in transit.
+fn damage(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     for (on, family) in [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)] {
         if on && draw.one_in(6) {
             family.damage = draw.log(500, 20_000) as u32;
@@ -370,21 +370,21 @@ fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
 pub(super) mod tests {
     use super::*;
     use crate::{
-        coverage::{Mark, MarkCounts},
+        coverage::{CoverageCounts, Mark},
         outcome::Counter,
-        scenario::{Condition, Liveness, Who, check},
+        scenario::{Condition, Liveness, NodeSelector, check},
     };
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
     pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), wanted: &[(Mark, u64)]) {
-        let (mut world, mut met) = (crate::world::World::default(), MarkCounts::default());
+        let (mut world, mut met) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..150 {
             let mut scenario = generate(Profile::Swarm, seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
-            add_faults(&mut Draw::aside(seed, Aside::Guidance), &mut scenario);
-            assert_eq!(check::problem(&scenario), None, "{scenario}");
+            add_faults(&mut Draw::substream(seed, Substream::Guidance), &mut scenario);
+            assert_eq!(check::first_error(&scenario), None, "{scenario}");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
             met.add(&outcome.marks);
@@ -396,11 +396,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn every_generated_scenario_is_legal_and_reads_back() {
+    fn generated_scenarios_are_valid_and_round_trip() {
         for (profile, _) in Profile::NAMES {
             for seed in 0..500 {
                 let scenario = generate(profile, seed);
-                assert_eq!(check::problem(&scenario), None, "seed {seed}:\n{scenario}");
+                assert_eq!(check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
                 let cuts =
                     |line: &Line| matches!(line.action, Action::Crash(_) | Action::CrashAll(_) | Action::Isolate(_));
                 let is_cut = profile == Profile::Swarm && scenario.plan.iter().any(cuts);
@@ -413,10 +413,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_few_faults_fall_on_points_that_exist() {
+    fn faults_at_dry_run_points_fire() {
         let few = |scenario: &Scenario| {
             let at_point = |line: &Line| match &line.condition {
-                Condition::Event(trigger) => matches!(trigger.who, Who::Node(_)) && trigger.delay == Span::ZERO,
+                Condition::Event(trigger) => {
+                    matches!(trigger.who, NodeSelector::Node(_)) && trigger.delay == Span::ZERO
+                }
                 _ => false,
             };
             (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
@@ -553,7 +555,7 @@ pub(super) mod tests {
     ];
 
     #[test]
-    fn a_band_of_seeds_uses_every_size_quorum_system_and_kind_of_line() {
+    fn seeds_cover_all_sizes_quorum_systems_and_actions() {
         let scenarios: Vec<Scenario> = (0..500).map(|seed| generate(Profile::Swarm, seed)).collect();
         for nodes in 1..=7 {
             assert!(scenarios.iter().any(|scenario| scenario.cluster.nodes == nodes), "{nodes} nodes");

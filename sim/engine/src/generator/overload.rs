@@ -5,18 +5,18 @@
 
 use super::{
     cluster::{cluster, links},
-    draw::{Aside, Draw, two_digits},
+    draw::{Draw, Substream, two_digits},
     faults::plan,
     kinds,
 };
 use crate::scenario::{
-    Action, ClientId, Cluster, Condition, Disk, Flap, Lasting, Line, Links, Liveness, Processor, Scenario, Target,
-    Workload,
+    Action, ClientId, Cluster, Condition, Disk, FaultDuration, Flap, Line, Links, Liveness, Processor, Scenario,
+    Target, Workload,
     faults::{Crash, CrashAll, Disconnect, Load, Members, Narrow, Power, Rate, Slow, Writes},
 };
 use iosdb_core::{NodeId, Options, Participant, QuorumSpec, Span, Time};
 
-/// The proportions of one seed.
+/// The sizes and the timeout of one seed.
 #[derive(Clone, Copy)]
 struct Scale {
     timeout: Span,
@@ -36,7 +36,7 @@ impl Scale {
         two_digits(self.capacity * 1_000_000_000 / self.timeout.0)
     }
 
-    /// As many writes as the bottleneck moves in so many election timeouts.
+    /// A load that takes the bottleneck `timeouts` election timeouts.
     fn load(self, timeouts: u64, over: Span) -> Action {
         let writes = (self.capacity * timeouts / self.value) as u32;
         Load { writes: Writes { writes, value: self.value as u32, over } }.into()
@@ -47,10 +47,10 @@ fn at(time: Span, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
-/// A cluster whose limits are its resources. In three of four seeds the oracles of overload check it. The others add
-/// the usual faults.
+/// A cluster that is limited by its resources. In three of four seeds the overload oracles check it. The other seeds
+/// add the usual faults.
 pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
-    let cluster = roomy_cluster(draw, seed);
+    let cluster = cluster_for_overload(draw, seed);
     let timeout = cluster.options.election_timeout;
     let mut scale = Scale::draw(draw, timeout);
     let delay = Span(draw.log_time(50_000, timeout.0 / 100));
@@ -75,27 +75,27 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         scale.value = scale.value.min(two_digits(scale.capacity / 3));
     }
     let begin = timeout.times(draw.range(5, 6));
-    let (load, lasts) = if draw.coin() {
+    let (load, duration) = if draw.coin() {
         let timeouts = draw.log(2, 8);
         (scale.load(timeouts, Span::ZERO), timeouts)
     } else {
         (scale.load(11 * draw.log(2, 10), timeout.times(11)), 11)
     };
     scenario.plan.push(at(begin, load));
-    scenario.run = begin + timeout.times(lasts + 28);
+    scenario.run = begin + timeout.times(duration + 28);
     if draw.one_in(4) {
-        scenario.run = begin + timeout.times(lasts + 4);
+        scenario.run = begin + timeout.times(duration + 4);
         usual_faults(draw, &mut scenario);
     } else {
-        let midway = begin + Span(draw.time(timeout.0 / 4, timeout.0 * lasts.min(4)));
-        hardship(draw, scale, midway, &mut scenario);
+        let midway = begin + Span(draw.time(timeout.0 / 4, timeout.0 * duration.min(4)));
+        fault_under_load(draw, scale, midway, &mut scenario);
     }
     scenario
 }
 
-/// Any way to replicate, with a window, queues, a log and timeouts that leave room for the load.
-fn roomy_cluster(draw: &mut Draw, seed: u64) -> Cluster {
-    let any = cluster(draw, &mut Draw::aside(seed, Aside::Bytes));
+/// A cluster with any replication mode, whose window, queues, log and timeouts leave room for the load.
+fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
+    let any = cluster(draw, &mut Draw::substream(seed, Substream::Bytes));
     let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = any.options;
     let mut cluster = Cluster {
         nodes: *draw.pick(&[3, 3, 3, 4, 5]),
@@ -137,25 +137,25 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     scenario.network.buffer = two_digits(scale.capacity * 16);
 }
 
-/// What else the cluster has to bear in the middle of its load, if anything.
-fn hardship(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
+/// May add one fault in the middle of the load.
+fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
-    let (power, lasts) = (Power(draw.coin()), Span(draw.log_time(timeout.0, timeout.0 * 8)));
+    let (power, duration) = (Power(draw.coin()), Span(draw.log_time(timeout.0, timeout.0 * 8)));
     let action = match draw.range(0, 8) {
-        0 => Crash { node: Target::Leader, power, back: draw.coin().then_some(lasts) }.into(),
-        1 => Crash { node: draw.node(nodes), power, back: Some(lasts) }.into(),
-        2 => CrashAll { power, back: Some(timeout) }.into(),
+        0 => Crash { node: Target::Leader, power, restart_after: draw.coin().then_some(duration) }.into(),
+        1 => Crash { node: draw.node(nodes), power, restart_after: Some(duration) }.into(),
+        2 => CrashAll { power, restart_after: Some(timeout) }.into(),
         3 => {
             // A value still passes within an election timeout.
             let (what, to) = (*draw.pick(&[Slow::Disk, Slow::Links]), Rate(scale.rate() * draw.range(5, 8) / 10));
-            Narrow { node: draw.node(nodes), what, to, lasting: Some(lasts).into() }.into()
+            Narrow { node: draw.node(nodes), what, to, lasting: Some(duration).into() }.into()
         }
         4 if nodes > 3 && scenario.cluster.quorum == QuorumSpec::Majority => {
             scenario.cluster.spares = 1;
-            let lasting = Lasting { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
+            let lasting = FaultDuration { time: Some(Span::millis(1)), flap: Some(Flap { times: 30, gap: timeout }) };
             Members { nodes: (0..nodes).map(NodeId).collect(), lasting }.into()
         }
-        // It repeats all writes that it waits for.
+        // The client retries all its pending writes.
         5 => Disconnect { client: ClientId(1) }.into(),
         _ => return,
     };
@@ -174,19 +174,20 @@ fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Adds a burst of large values to any scenario, and narrows the links or disks of some members meanwhile.
-pub(super) fn squeezed(draw: &mut Draw, scenario: &mut Scenario) {
+pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
     let scale = Scale::draw(draw, timeout);
     let scale = Scale { value: scale.value.min(8000), ..scale };
     let begin = Span(draw.time(run / 10, run * 6 / 10));
-    let (what, lasts) = (*draw.pick(&[Slow::Disk, Slow::Links, Slow::Links]), Span(draw.time(run / 10, run / 2)));
+    let (what, duration) = (*draw.pick(&[Slow::Disk, Slow::Links, Slow::Links]), Span(draw.time(run / 10, run / 2)));
     for node in scenario.cluster.members() {
         if !draw.one_in(3) {
-            let narrow = Narrow { node: Target::Node(node), what, to: Rate(scale.rate()), lasting: Some(lasts).into() };
+            let narrow =
+                Narrow { node: Target::Node(node), what, to: Rate(scale.rate()), lasting: Some(duration).into() };
             scenario.plan.push(at(begin, narrow.into()));
         }
     }
-    let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { lasts });
+    let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { duration });
     scenario.plan.push(at(begin, scale.load(timeouts, over)));
     // The state grows by the burst, and a snapshot of it must still take few blocks.
     let options = &mut scenario.cluster.options;

@@ -8,7 +8,7 @@
 use super::draw::Draw;
 use crate::{
     scenario::{
-        Action, Condition, Line, Scenario, Target, Trigger, Who,
+        Action, Condition, Line, NodeSelector, Scenario, Target, Trigger,
         faults::{Crash, Isolate, Pause, Power},
     },
     world::{Moment, World},
@@ -49,7 +49,7 @@ pub(super) fn few_points(draw: &mut Draw, scenario: &mut Scenario) {
 /// A fault at this point.
 pub(super) fn line(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: Point) -> Line {
     let trigger = Trigger {
-        who: Who::Node(moment.event.node),
+        who: NodeSelector::Node(moment.event.node),
         event: moment.event.kind,
         index: None,
         view: None,
@@ -64,12 +64,12 @@ pub(super) fn line(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: 
 /// A fault of the node at which the event happens. Its duration is on the scale of an election.
 fn fault(draw: &mut Draw, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
-    let back = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
+    let duration = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
     let node = Target::It;
     match draw.range(0, 5) {
-        0..=1 => Crash { node, power: Power(true), back }.into(),
-        2 => Crash { node, power: Power(false), back }.into(),
-        3 => Pause { node, lasting: back.into() }.into(),
-        _ => Isolate { node, lasting: back.into() }.into(),
+        0..=1 => Crash { node, power: Power(true), restart_after: duration }.into(),
+        2 => Crash { node, power: Power(false), restart_after: duration }.into(),
+        3 => Pause { node, lasting: duration.into() }.into(),
+        _ => Isolate { node, lasting: duration.into() }.into(),
     }
 }

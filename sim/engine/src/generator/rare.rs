@@ -1,22 +1,22 @@
 //! Targets states that faults at random times hardly ever reach: a member with an incomplete log that must still
-//! answer, an answer that reaches a later incarnation of its receiver, a member that hears of new leaders long after
-//! all others, a candidate that comes back late or never, and clients that never give up an attempt.
+//! answer, a reply that reaches a later incarnation of its receiver, a member that hears of new leaders long after all
+//! others, a candidate that comes back late or never, and clients that never time out.
 //!
 //! These faults are drawn from a separate sequence and added to the seed's other faults, so that all other seeds stay
 //! unchanged.
 
 use super::{draw::Draw, faults::interrupted_leaders};
 use crate::scenario::{
-    Action, ClientId, Condition, Delivery, End, EventKind, Line, Links, Liveness, MessageKind, Override, Percent,
-    Scenario, Target, Trigger, Who,
+    Action, ClientId, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NodeSelector,
+    Override, Percent, Scenario, Target, Trigger,
     faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
 use iosdb_core::{Index, NodeId, Participant, Span, Time};
 
-/// A timeout of clients. It is longer than any run.
+/// A client timeout that is longer than any run.
 const LONG_TIMEOUT: Span = Span::secs(60);
 
-/// Whether the clients never repeat a request. Then no fault may follow that loses a request or a connection.
+/// Whether the clients never retry a request. Then no fault may follow that loses a request or a connection.
 pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
     scenario.cluster.client_retry == LONG_TIMEOUT
 }
@@ -28,7 +28,7 @@ pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
     }
     match draw.range(0, 6) {
         0 | 1 => unidentified_losses(draw, scenario),
-        2 => stale_answers(draw, scenario),
+        2 => stale_replies(draw, scenario),
         3 => late_leader_messages(draw, scenario),
         4 => abandoned_candidacies(draw, scenario),
         5 => long_timeouts(draw, scenario),
@@ -36,7 +36,7 @@ pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-fn when(who: Who, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
+fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
     let delay = Span(delay);
     Condition::Event(Trigger { who, event, index, view: None, peer: None, nth, before: false, delay })
 }
@@ -54,7 +54,7 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
         let sends = EventKind::Sends(MessageKind::Accepted);
         let delay = draw.log_time(10_000, 5_000_000);
         let mut act = |delay, action| {
-            let condition = when(Who::Node(node), sends, Some(index + noticed), 1, delay);
+            let condition = when(NodeSelector::Node(node), sends, Some(index + noticed), 1, delay);
             scenario.plan.push(Line { condition, action });
         };
         for lost in index.saturating_sub(draw.range(0, 3)).max(1)..=index {
@@ -64,22 +64,24 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
                 act(delay, action);
             }
         }
-        let back = draw.log_time(100_000, 20_000_000);
+        let restart_after = draw.log_time(100_000, 20_000_000);
         let power = Power(draw.coin());
-        let mut crash = |delay, node, back| act(delay, Crash { node, power, back: Some(Span(back)) }.into());
-        crash(delay, Target::Node(node), back);
+        let mut crash = |delay, node, restart_after| {
+            act(delay, Crash { node, power, restart_after: Some(Span(restart_after)) }.into())
+        };
+        crash(delay, Target::Node(node), restart_after);
         let (soon, later) = (draw.log_time(1_000, timeout), draw.log_time(timeout, timeout * 4));
         match draw.range(0, 3) {
             0 => crash(delay + soon, Target::Leader, later),
-            1 => crash(delay + back + soon, Target::Node(node), back),
+            1 => crash(delay + restart_after + soon, Target::Node(node), restart_after),
             _ => {}
         }
     }
 }
 
-/// Every answer of one kind arrives a second time, when its receiver may have restarted and numbers its requests from
-/// the beginning. Requests are slow, so that one is under way at that time.
-fn stale_answers(draw: &mut Draw, scenario: &mut Scenario) {
+/// Every reply of one kind arrives a second time, when its receiver may have restarted and numbers its requests from
+/// the beginning. Requests are slow, so that one is in flight at that time.
+fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};
     let timeout = scenario.cluster.options.election_timeout.0;
     let answers = [
@@ -89,23 +91,24 @@ fn stale_answers(draw: &mut Draw, scenario: &mut Scenario) {
         (Forwarded, Forward),
         (Entries, Fetch),
     ];
-    let (kind, question) = *draw.pick(&answers);
+    let (kind, request) = *draw.pick(&answers);
     match kind {
         HighWater => read_at_participants(draw, scenario),
         ReadIndex | Forwarded => scenario.cluster.options.participant = Participant::Forward,
         _ => {}
     }
     let late = draw.log_time(timeout / 16, timeout / 2);
-    every(scenario, kind, None, Delivery::Duplicate(Span(late)));
-    every(scenario, question, None, Delivery::Delay(Span(late - late / 4)));
+    override_all(scenario, kind, None, Delivery::Duplicate(Span(late)));
+    override_all(scenario, request, None, Delivery::Delay(Span(late - late / 4)));
     for _ in 0..draw.range(1, 3) {
         let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
         let mut nth = 0;
         for _ in 0..draw.range(2, 8) {
             nth += draw.log(1, 8) as u32;
-            let back = Some(Span(draw.log_time(late / 64, late / 2)));
-            let action = Crash { node: Target::It, power: Power(draw.one_in(4)), back }.into();
-            let condition = when(Who::Node(node), EventKind::Receives(kind), None, nth, draw.log_time(1_000, late / 4));
+            let restart_after = Some(Span(draw.log_time(late / 64, late / 2)));
+            let action = Crash { node: Target::It, power: Power(draw.one_in(4)), restart_after }.into();
+            let condition =
+                when(NodeSelector::Node(node), EventKind::Receives(kind), None, nth, draw.log_time(1_000, late / 4));
             scenario.plan.push(Line { condition, action });
         }
     }
@@ -118,16 +121,16 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.workload.reads = Percent(*draw.pick(&[30, 50, 90]));
 }
 
-/// One member hears of leaders long after all others, and of everything else in time. It continues to forward to a
-/// leader that is gone, and learns from its peers the decisions of another one. If the member is in the core, it is so
-/// late that it blocks every leader, so nothing has to finish.
+/// One member receives the messages of leaders late, and all others on time. It keeps forwarding to a deposed leader,
+/// and learns the next leader's decisions from its peers. In the core, such a member blocks every leader, so liveness
+/// is not checked then.
 fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let late = Span(draw.log_time(timeout, timeout * 4));
     for kind in [Prepare, Heartbeat, Accept, Chosen] {
-        every(scenario, kind, Some(node), Delivery::Delay(late));
+        override_all(scenario, kind, Some(node), Delivery::Delay(late));
     }
     if scenario.core().contains(&node) {
         scenario.liveness = Liveness::Off;
@@ -137,30 +140,33 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     interrupted_leaders(draw, scenario);
 }
 
-/// Members outside the core crash for good right after they have asked for promises. A member that gave one waits for a
-/// leader in vain and has to find another.
+/// Members outside the core crash permanently right after sending `Prepare`. A member that has promised times out and
+/// must find another leader.
 fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     for node in scenario.cluster.members().into_iter().filter(|node| !core.contains(node)) {
         let nth = draw.range(1, u64::from(scenario.cluster.nodes) - 1) as u32;
-        let action = Crash { node: Target::It, power: Power(draw.coin()), back: None }.into();
+        let action = Crash { node: Target::It, power: Power(draw.coin()), restart_after: None }.into();
         let delay = if draw.coin() { 0 } else { draw.log_time(1_000, 10_000_000) };
         let sends = EventKind::Sends(MessageKind::Prepare);
-        scenario.plan.push(Line { condition: when(Who::Node(node), sends, None, nth, delay), action });
+        scenario.plan.push(Line { condition: when(NodeSelector::Node(node), sends, None, nth, delay), action });
     }
 }
 
-/// The member with the highest id is cut off when it stands for the first view, and comes back much later. Its promise
-/// is above the leader's view. So the leader moves to a higher one, after many heartbeat rounds and while reads wait.
+/// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. Its
+/// promise is above the leader's view. So the leader moves to a higher one, after many heartbeat rounds and while reads
+/// wait.
 fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     long_timeouts(draw, scenario);
     let timeout = scenario.cluster.options.election_timeout;
     let mut others = scenario.cluster.members();
     let node = others.pop().expect("a cluster has members");
-    let groups = vec![vec![End::Node(node)], others.into_iter().map(End::Node).collect()];
+    let groups = vec![vec![Endpoint::Node(node)], others.into_iter().map(Endpoint::Node).collect()];
     let cut = faults::Partition { sides: Sides { groups, oneway: false }, lasting: Some(timeout.times(8)).into() };
-    scenario.plan.push(Line { condition: when(Who::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
-    every(scenario, MessageKind::HeartbeatAck, None, Delivery::Delay(Span(timeout.0 / 10)));
+    scenario
+        .plan
+        .push(Line { condition: when(NodeSelector::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
+    override_all(scenario, MessageKind::HeartbeatAck, None, Delivery::Delay(Span(timeout.0 / 10)));
     scenario.run = scenario.run.max(timeout.times(20));
     let Scenario { cluster, workload, .. } = scenario;
     (workload.reads, workload.participant, workload.stale) = (Percent(90), Percent(0), Percent(0));
@@ -168,9 +174,9 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     workload.think = (Span::ZERO, Span(timeout.0 / 20));
 }
 
-/// Clients whose connections lose nothing and that never abandon an attempt: every accepted request must be answered in
-/// the end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
-/// bootstrapped. Each client stops taking answers once, just when the leader starts to confirm a read.
+/// Clients whose connections lose nothing and that never time out: every accepted request must be answered in the end.
+/// Therefore no fault may prevent connections to a member, and clients start after the cluster has been bootstrapped.
+/// Each client stops reading responses once, just when the leader starts to confirm a read.
 fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;
@@ -180,7 +186,7 @@ fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     *client_network = Links { delay: client_network.delay, ..Links::default() };
     overrides.clear();
     let spares_connections = |action: &Action| match action {
-        Partition(partition) => !partition.sides.groups.iter().flatten().any(|end| matches!(end, End::Client(_))),
+        Partition(partition) => !partition.sides.groups.iter().flatten().any(|end| matches!(end, Endpoint::Client(_))),
         Pause(_) | PauseClient(_) | Transfer(_) | SlowDown(_) | Skew(_) => true,
         _ => false,
     };
@@ -190,7 +196,7 @@ fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
         action: faults::PauseClient { client: ClientId(client), lasting: Some(Span::millis(100)).into() }.into(),
     }));
     for client in (0..cluster.clients).map(ClientId) {
-        let condition = when(Who::Any, EventKind::NotesRead, None, draw.log(1, 16) as u32, 0);
+        let condition = when(NodeSelector::Any, EventKind::NotesRead, None, draw.log(1, 16) as u32, 0);
         let lasting = Some(Span(draw.log_time(Span::millis(10).0, Span::millis(200).0))).into();
         plan.push(Line { condition, action: faults::PauseClient { client, lasting }.into() });
     }
@@ -200,11 +206,11 @@ fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Sets the outcome of every message of this kind.
-fn every(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, effect: Delivery) {
+fn override_all(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, effect: Delivery) {
     let kind = Some(kind);
     scenario.overrides.push(Override::Message {
         from: None,
-        to: to.map(End::Node),
+        to: to.map(Endpoint::Node),
         kind,
         view: None,
         index: None,
@@ -217,7 +223,7 @@ fn every(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, effect:
 mod tests {
     use super::*;
     use crate::{
-        generator::{Profile, draw::Aside, generate},
+        generator::{Profile, draw::Substream, generate},
         outcome::{Counter, Counters},
         world::World,
     };
@@ -228,8 +234,8 @@ mod tests {
         let mut scenarios: Vec<Scenario> = (0..60).map(|seed| generate(Profile::Swarm, seed)).collect();
         scenarios.retain(|scenario| scenario.cluster.nodes > 1);
         for scenario in &mut scenarios {
-            add_faults(&mut Draw::aside(scenario.seed, Aside::Outsider), scenario);
-            assert_eq!(crate::scenario::check::problem(scenario), None, "{scenario}");
+            add_faults(&mut Draw::substream(scenario.seed, Substream::Outsider), scenario);
+            assert_eq!(crate::scenario::check::first_error(scenario), None, "{scenario}");
             let outcome = world.run(scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
             sum.merge(&outcome.counters);
@@ -238,34 +244,35 @@ mod tests {
     }
 
     #[test]
-    fn records_are_lost_that_cannot_be_named() {
+    fn unidentified_losses_are_detected() {
         let (_, sum) = run_seeds(unidentified_losses);
         assert!(sum.get(Counter::LossesFound) >= 10, "{}", sum.get(Counter::LossesFound));
     }
 
     #[test]
-    fn answers_arrive_so_late_that_they_reach_another_incarnation() {
-        let (scenarios, sum) = run_seeds(stale_answers);
+    fn stale_replies_reach_a_later_incarnation() {
+        let (scenarios, sum) = run_seeds(stale_replies);
         assert!(scenarios.iter().all(|scenario| scenario.overrides.len() >= 2));
         assert!(sum.get(Counter::Restarts) > 100, "{}", sum.get(Counter::Restarts));
     }
 
     #[test]
-    fn a_member_hears_of_leaders_late_and_is_asked_all_the_same() {
+    fn member_with_late_leader_messages_serves_requests() {
         let (scenarios, sum) = run_seeds(late_leader_messages);
         assert!(scenarios.iter().all(|scenario| scenario.cluster.options.participant_read));
         assert!(sum.get(Counter::QuorumReads) > 100 && sum.get(Counter::ForwardsPlaced) > 100);
     }
 
     #[test]
-    fn candidates_outside_the_core_go_for_good() {
+    fn candidates_outside_the_core_crash_permanently() {
         let (scenarios, _) = run_seeds(abandoned_candidacies);
-        let forever = |line: &Line| matches!(line.action, Action::Crash(Crash { node: Target::It, back: None, .. }));
+        let forever =
+            |line: &Line| matches!(line.action, Action::Crash(Crash { node: Target::It, restart_after: None, .. }));
         assert!(scenarios.iter().filter(|scenario| scenario.plan.iter().any(forever)).count() > 10);
     }
 
     #[test]
-    fn a_candidate_comes_back_to_a_leader_that_is_busy_with_reads() {
+    fn returning_candidate_disrupts_leader_with_pending_reads() {
         let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(long_timeouts));
         for (counter, more) in [(Counter::ReadsNoted, 1000), (Counter::StepDowns, 10)] {
             let (with, without) = (with.get(counter), without.get(counter));

@@ -1,12 +1,12 @@
-//! Damage that goes from member to member, so that the cluster has to rely on copies that were repaired.
+//! Disk damage that moves from member to member, so that the cluster must rely on repaired copies.
 //!
 //! A single damaged member tests little of its repair: the others keep intact copies of everything, so nobody ever asks
-//! for the repaired ones. Here the next member is hit as soon as the fault budget allows it, which is when the one
-//! before has reported itself complete. Meanwhile another member is cut off and never gets the batches.
+//! for the repaired ones. Here the next member is hit as soon as the fault budget allows: when the previous one reports
+//! a complete log. Meanwhile another member is cut off and never gets the batches.
 
 use super::draw::Draw;
 use crate::scenario::{
-    Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who,
+    Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger,
     faults::{Crash, Damage, Isolate, Power, Rot, RotPart},
 };
 use iosdb_core::{Index, NodeId, Seal, Span, Time};
@@ -46,8 +46,8 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
                 act(at, Rot { node, part: RotPart::Body, index: None, damage }.into());
             }
         }
-        let back = Some(Span(draw.log_time(50_000, Span::millis(20).0)));
-        act(at + 1_000, Crash { node, power: Power(draw.coin()), back }.into());
+        let restart_after = Some(Span(draw.log_time(50_000, Span::millis(20).0)));
+        act(at + 1_000, Crash { node, power: Power(draw.coin()), restart_after }.into());
     }
 }
 
@@ -59,15 +59,15 @@ fn damage_at_once(draw: &mut Draw, scenario: &mut Scenario) {
     for _ in 0..draw.range(1, 6) {
         index += draw.log(1, 32);
         let mut act = |delay: u64, action: Action| {
-            let (who, event, delay) = (Who::Node(node), EventKind::Accepts, Span(delay));
+            let (who, event, delay) = (NodeSelector::Node(node), EventKind::Accepts, Span(delay));
             let trigger =
                 Trigger { who, event, index: Some(index), view: None, peer: None, nth: 1, before: false, delay };
             scenario.plan.push(Line { condition: Condition::Event(trigger), action });
         };
         let damage = *draw.pick(&[Damage::Bit, Damage::Whole, Damage::Zero]);
         act(0, Rot { node: Target::It, part: RotPart::Body, index: Some(Index(index)), damage }.into());
-        let back = Some(Span(draw.log_time(50_000, Span::millis(20).0)));
-        act(draw.log_time(1_000, 100_000), Crash { node: Target::It, power: Power(draw.coin()), back }.into());
+        let restart_after = Some(Span(draw.log_time(50_000, Span::millis(20).0)));
+        act(draw.log_time(1_000, 100_000), Crash { node: Target::It, power: Power(draw.coin()), restart_after }.into());
     }
 }
 

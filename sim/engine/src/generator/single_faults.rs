@@ -2,11 +2,11 @@
 
 use super::{
     draw::Draw,
-    faults::Random,
+    faults::RandomFaults,
     links::{clog, partition},
 };
 use crate::scenario::{
-    Action, ClientId, Cluster, Flap, Lasting, Target,
+    Action, ClientId, Cluster, FaultDuration, Flap, Target,
     faults::{
         Blocked, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump, Miscount, Outbid, Pause,
         PauseClient, Power, Ppm, Round, Shift, Skew, Slow, SlowDown, Stop, Transfer,
@@ -15,7 +15,7 @@ use crate::scenario::{
 use iosdb_core::{NodeId, Span, Time};
 
 /// Adds random faults of every kind. A new kind at the end leaves the other faults of a seed as they are.
-pub(super) fn single_faults(random: &mut Random<'_>) {
+pub(super) fn single_faults(random: &mut RandomFaults<'_>) {
     crashes(random);
     pauses(random);
     partitions(random);
@@ -31,69 +31,69 @@ pub(super) fn single_faults(random: &mut Random<'_>) {
     high_views(random);
 }
 
-fn crashes(random: &mut Random<'_>) {
+fn crashes(random: &mut RandomFaults<'_>) {
     for (wanted, power) in [(random.kinds.processes, false), (random.kinds.power, true)] {
-        random.some(wanted, 4, |draw, cluster, back| crash(draw, cluster, Power(power), back));
+        random.some(wanted, 4, |draw, cluster, duration| crash(draw, cluster, Power(power), duration));
     }
 }
 
 /// A crash, or another way to stop a leader or a member. One time in eight the node stays down until the liveness
 /// phase, or for ever if it is outside the core.
-fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, back: Span) -> Action {
+fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
-    let back = if draw.one_in(8) { None } else { Some(back) };
+    let duration = if draw.one_in(8) { None } else { Some(duration) };
     if draw.one_in(6) {
-        CrashAll { power, back: back.or(Some(Span::millis(50))) }.into()
+        CrashAll { power, restart_after: duration.or(Some(Span::millis(50))) }.into()
     } else if draw.one_in(4) {
-        Stop { node: if draw.coin() { Target::Leader } else { draw.node(nodes) }, back }.into()
+        Stop { node: if draw.coin() { Target::Leader } else { draw.node(nodes) }, restart_after: duration }.into()
     } else if draw.one_in(6) {
         let to = draw.coin().then(|| NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
         Transfer { node: Target::Leader, to }.into()
     } else {
-        Crash { node: draw.node(nodes), power, back }.into()
+        Crash { node: draw.node(nodes), power, restart_after: duration }.into()
     }
 }
 
-fn pauses(random: &mut Random<'_>) {
-    random.some(random.kinds.pauses, 4, |draw, cluster, back| {
-        Pause { node: draw.node(cluster.nodes), lasting: Some(back).into() }.into()
+fn pauses(random: &mut RandomFaults<'_>) {
+    random.some(random.kinds.pauses, 4, |draw, cluster, duration| {
+        Pause { node: draw.node(cluster.nodes), lasting: Some(duration).into() }.into()
     });
 }
 
-fn partitions(random: &mut Random<'_>) {
+fn partitions(random: &mut RandomFaults<'_>) {
     let wanted = random.kinds.partitions && random.scenario.cluster.nodes > 1;
-    random.some(wanted, 4, |draw, cluster, back| partition(draw, cluster.nodes, back));
+    random.some(wanted, 4, |draw, cluster, duration| partition(draw, cluster.nodes, duration));
 }
 
-fn clogs(random: &mut Random<'_>) {
+fn clogs(random: &mut RandomFaults<'_>) {
     let wanted = random.kinds.clogs && random.scenario.cluster.nodes > 1;
     random.some(wanted, 4, clog);
 }
 
-fn slowdowns(random: &mut Random<'_>) {
-    random.some(random.kinds.slow, 3, |draw, cluster, back| {
+fn slowdowns(random: &mut RandomFaults<'_>) {
+    random.some(random.kinds.slow, 3, |draw, cluster, duration| {
         let node = draw.node(cluster.nodes);
         let what = if draw.coin() { Slow::Disk } else { Slow::Links };
         let by = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
-        SlowDown { node, what, by, lasting: Some(back).into() }.into()
+        SlowDown { node, what, by, lasting: Some(duration).into() }.into()
     });
 }
 
-fn disk_errors(random: &mut Random<'_>) {
+fn disk_errors(random: &mut RandomFaults<'_>) {
     // Three failed reads of one block would damage a snapshot, outside the fault budget.
-    random.some(random.kinds.disk_errors, 2, |draw, cluster, back| {
-        FailDisk { node: draw.node(cluster.nodes), back: Some(back) }.into()
+    random.some(random.kinds.disk_errors, 2, |draw, cluster, duration| {
+        FailDisk { node: draw.node(cluster.nodes), restart_after: Some(duration) }.into()
     });
 }
 
-fn full_disks(random: &mut Random<'_>) {
-    random.some(random.kinds.full_disks, 3, |draw, cluster, back| {
+fn full_disks(random: &mut RandomFaults<'_>) {
+    random.some(random.kinds.full_disks, 3, |draw, cluster, duration| {
         let node = draw.node(cluster.nodes);
-        FillDisk { node, blocked: Blocked(draw.coin()), lasting: Some(back).into() }.into()
+        FillDisk { node, blocked: Blocked(draw.coin()), lasting: Some(duration).into() }.into()
     });
 }
 
-fn skews(random: &mut Random<'_>) {
+fn skews(random: &mut RandomFaults<'_>) {
     random.some(random.kinds.clocks, 2, |draw, cluster, _| {
         let node = Target::Node(NodeId(draw.range(0, u64::from(cluster.nodes) - 1) as u8));
         Skew { node, ppm: Ppm(draw.range(0, 1000) as i32 - 500) }.into()
@@ -101,11 +101,11 @@ fn skews(random: &mut Random<'_>) {
 }
 
 /// Any of the three faults of clients.
-fn client_faults(random: &mut Random<'_>) {
-    random.some(random.kinds.clients, 4, |draw, cluster, back| {
+fn client_faults(random: &mut RandomFaults<'_>) {
+    random.some(random.kinds.clients, 4, |draw, cluster, duration| {
         let client = ClientId(draw.range(0, u64::from(cluster.clients) - 1) as u8);
         match draw.range(0, 2) {
-            0 => PauseClient { client, lasting: Some(back).into() }.into(),
+            0 => PauseClient { client, lasting: Some(duration).into() }.into(),
             1 => Disconnect { client }.into(),
             _ => CrashClient { client }.into(),
         }
@@ -114,7 +114,7 @@ fn client_faults(random: &mut Random<'_>) {
 
 /// Jumps forward, jumps backward (time stands still), recurring jumps, and pauses after which the clock has
 /// advanced much further than the pause took.
-fn clock_jumps(random: &mut Random<'_>) {
+fn clock_jumps(random: &mut RandomFaults<'_>) {
     if !random.kinds.clock_jumps {
         return;
     }
@@ -126,41 +126,41 @@ fn clock_jumps(random: &mut Random<'_>) {
         let ahead = Shift { backward: false, by: Span(draw.log_time(Span::millis(1).0, Span::secs(20).0)) };
         let behind = Span(draw.log_time(Span::millis(1).0, run / 2));
         let hold = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
-        let back = |by, lasting| Jump { node, by: Shift { backward: true, by }, lasting };
+        let backward = |by, lasting| Jump { node, by: Shift { backward: true, by }, lasting };
         let jump = match draw.range(0, 5) {
-            0..=1 => Jump { node, by: ahead, lasting: Lasting::default() },
-            2..=3 => back(behind, draw.coin().then_some(hold).into()),
+            0..=1 => Jump { node, by: ahead, lasting: FaultDuration::default() },
+            2..=3 => backward(behind, draw.coin().then_some(hold).into()),
             4 => {
                 let times = draw.log(2, 16) as u32;
                 let flap = Flap { times, gap: Span(draw.log_time(Span::millis(1).0, hold.0)) };
-                let lasting = Lasting { time: Some(hold), flap: Some(flap) };
+                let lasting = FaultDuration { time: Some(hold), flap: Some(flap) };
                 Jump { node, by: Shift { backward: draw.coin(), by: behind }, lasting }
             }
             _ => {
                 random.add(at, Pause { node, lasting: Some(hold).into() });
-                Jump { node, by: ahead, lasting: Lasting::default() }
+                Jump { node, by: ahead, lasting: FaultDuration::default() }
             }
         };
         random.add(at, jump);
     }
 }
 
-fn inspections(random: &mut Random<'_>) {
+fn inspections(random: &mut RandomFaults<'_>) {
     let wanted = random.draw.one_in(4);
     random.some(wanted, 3, |draw, cluster, _| Inspect { node: draw.node(cluster.nodes) }.into());
 }
 
-/// Until the member heals, because members only compare their states at every 64th index.
-fn wrong_hashes(random: &mut Random<'_>) {
+/// The fault lasts until the member heals, because members compare their states only at every 64th index.
+fn wrong_hashes(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(6) {
         let at = Time(random.draw.time(0, random.scenario.run.0 / 2));
         let node = random.draw.node(random.scenario.cluster.nodes);
-        random.add(at, Miscount { node, lasting: Lasting::default() });
+        random.add(at, Miscount { node, lasting: FaultDuration::default() });
     }
 }
 
-/// Just below a power of two, so that the next views are on both sides of it.
-fn high_views(random: &mut Random<'_>) {
+/// Jumps to a round just below a power of two, so that the next views cross that boundary.
+fn high_views(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(8) {
         let bits = *random.draw.pick(&[7, 8, 14, 16, 31, 32, 40]);
         let at = Time(random.draw.time(0, random.scenario.run.0 / 2));

@@ -1,8 +1,8 @@
 //! Faults that spare a healthy core, so that its service can be checked while they last.
 //!
-//! In most scenarios, faults reach every member every few election timeouts. Then nobody can say whether an outage is
-//! their fault or the protocol's. Here they leave a core alone after a quarter of the run. What they have left behind
-//! by then, such as a timer that is not set or a client that is forgotten, shows in the rest of it.
+//! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
+//! protocol. Here the faults spare a core after a quarter of the run. Lasting effects of the earlier faults, such as an
+//! unset timer or a forgotten client, then show as an outage.
 
 use super::draw::{Draw, two_digits};
 use crate::scenario::{
@@ -11,8 +11,8 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, NodeSet, Span, Time};
 
-/// The least length of the run in election timeouts.
-const RUN: u64 = 32;
+/// The minimum length of the run, in election timeouts.
+const RUN_TIMEOUTS_MIN: u64 = 32;
 
 /// Keeps faults away from a core, if the quorum system permits the others to fail.
 pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
@@ -21,8 +21,8 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
         return;
     }
     let timeout = scenario.cluster.options.election_timeout;
-    scenario.run = scenario.run.max(timeout.times(RUN));
-    let (run, calm) = (scenario.run.0, scenario.run.0 / 4 / 100_000 * 100_000);
+    scenario.run = scenario.run.max(timeout.times(RUN_TIMEOUTS_MIN));
+    let (run, healed_at) = (scenario.run.0, scenario.run.0 / 4 / 100_000 * 100_000);
     scenario.network = Links { delay: scenario.network.delay, ..Links::default() };
     (scenario.order, scenario.disk.slow) = (Order::Independent, 0);
     scenario.overrides.clear();
@@ -33,34 +33,34 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
 
     let is_other = |action: &Action| matches!(action.target(), Some(Target::Node(node)) if others.contains(node));
     scenario.plan.retain(|line| {
-        let is_early = matches!(line.condition, Condition::At(at) if at.0 < calm);
+        let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
         // A member that reports wrong hashes goes on until it heals.
         is_other(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
     let mut act = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    act(calm, Heal {}.into());
+    act(healed_at, Heal {}.into());
     for node in (0..scenario.cluster.nodes).map(NodeId).filter(|node| !others.contains(*node)) {
-        act(calm, Resume { node: Target::Node(node) }.into());
-        act(calm, Restart { node: Target::Node(node) }.into());
+        act(healed_at, Resume { node: Target::Node(node) }.into());
+        act(healed_at, Restart { node: Target::Node(node) }.into());
     }
     for _ in 0..draw.range(2, 12) {
         let node = others.iter().nth(draw.range(0, others.len() as u64 - 1) as usize).expect("there is one");
-        let (at, node) = (draw.time(calm, run), Target::Node(node));
-        let back = Some(Span(draw.log_time(timeout.0 / 8, timeout.0 * 4)));
+        let (at, node) = (draw.time(healed_at, run), Target::Node(node));
+        let duration = Some(Span(draw.log_time(timeout.0 / 8, timeout.0 * 4)));
         act(
             at,
             match draw.range(0, 2) {
-                0 => Isolate { node, lasting: back.into() }.into(),
-                1 => Pause { node, lasting: back.into() }.into(),
-                _ => Crash { node, power: Power(draw.coin()), back }.into(),
+                0 => Isolate { node, lasting: duration.into() }.into(),
+                1 => Pause { node, lasting: duration.into() }.into(),
+                _ => Crash { node, power: Power(draw.coin()), restart_after: duration }.into(),
             },
         );
     }
 }
 
-/// A few members without which the others still contain a quorum of each phase.
+/// A set of members whose removal leaves a quorum of each phase.
 fn outsiders(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();

@@ -1,4 +1,4 @@
-//! The configuration of each epoch, worked out from the changes that are chosen, without the core's help.
+//! The configuration of each epoch, derived from the chosen changes, independently of the core.
 //!
 //! The ghost sees a change when an operator asks for it, and knows its batch by the digest.
 
@@ -11,25 +11,24 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub struct Epochs {
     /// One for each epoch, from epoch 0 on.
-    stretches: Vec<Stretch>,
+    ranges: Vec<EpochRange>,
     /// The changes that operators have asked for.
-    asked: BTreeMap<Digest, (Change, Configuration)>,
+    requested: BTreeMap<Digest, (Change, Configuration)>,
 }
 
-/// The stretch of the log that an epoch decides, and its rules.
+/// The range of indexes that an epoch decides, and its configuration.
 #[derive(Clone, Debug)]
-pub struct Stretch {
+pub struct EpochRange {
     pub first: Index,
     /// Known once the next change is chosen.
     pub last: Option<Index>,
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in their order. Empty while these are the disks that bootstrapped the
-    /// cluster.
+    /// The disk that votes for each member, in member order. Empty while the bootstrap disks vote.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
 }
 
-impl Stretch {
+impl EpochRange {
     fn new(first: Index, configuration: &Configuration, disks: Vec<DiskNonce>) -> Self {
         let draft = configuration.draft().clone();
         Self { first, last: None, draft, disks, quorums: Quorums::new(configuration) }
@@ -42,64 +41,64 @@ impl Stretch {
 
 impl Epochs {
     pub fn new(genesis: &Configuration) -> Self {
-        Self { stretches: vec![Stretch::new(Index(1), genesis, Vec::new())], asked: BTreeMap::new() }
+        Self { ranges: vec![EpochRange::new(Index(1), genesis, Vec::new())], requested: BTreeMap::new() }
     }
 
     /// An operator asks for a change.
-    pub fn asked(&mut self, change: &Change) {
+    pub fn on_change_requested(&mut self, change: &Change) {
         if let Ok(configuration) = Configuration::new(change.draft.clone()) {
-            self.asked.insert(Batch::change(change).digest(), (change.clone(), configuration));
+            self.requested.insert(Batch::change(change).digest(), (change.clone(), configuration));
         }
     }
 
     /// Whether this batch is a change, which has no log time.
     pub fn is_change(&self, digest: Digest) -> bool {
-        self.asked.contains_key(&digest)
+        self.requested.contains_key(&digest)
     }
 
     /// Everything up to `index` is chosen. `digest` is the batch at `index`.
-    pub fn chosen(&mut self, index: Index, digest: Digest) {
-        let Some((Change { epoch, disks, .. }, configuration)) = self.asked.get(&digest) else { return };
-        let next = self.stretches.len();
-        let ending = self.stretches.last_mut().expect("there is always one");
-        // The entry belongs to the stretch before the last one if that has not ended yet.
-        if epoch.0 as usize == next && index >= ending.first {
-            let last = Index(index.0 + ending.draft.window - 1);
-            ending.last = Some(last);
-            let disks = if disks.is_empty() { &ending.disks } else { disks }.clone();
-            self.stretches.push(Stretch::new(last.next(), configuration, disks));
+    pub fn on_chosen(&mut self, index: Index, digest: Digest) {
+        let Some((Change { epoch, disks, .. }, configuration)) = self.requested.get(&digest) else { return };
+        let next = self.ranges.len();
+        let previous = self.ranges.last_mut().expect("there is always one");
+        // An entry before the start of the last range belongs to the previous epoch.
+        if epoch.0 as usize == next && index >= previous.first {
+            let last = Index(index.0 + previous.draft.window - 1);
+            previous.last = Some(last);
+            let disks = if disks.is_empty() { &previous.disks } else { disks }.clone();
+            self.ranges.push(EpochRange::new(last.next(), configuration, disks));
         }
     }
 
     /// The last epoch.
     pub fn last(&self) -> Epoch {
-        Epoch(self.stretches.len() as u32 - 1)
+        Epoch(self.ranges.len() as u32 - 1)
     }
 
-    /// The stretch that decides `index`, which is chosen or the next to be.
-    pub fn deciding(&self, index: Index) -> &Stretch {
-        self.stretches.iter().rev().find(|stretch| stretch.first <= index).unwrap_or(&self.stretches[0])
+    /// The range that contains `index`, which is chosen or the next index to be chosen.
+    pub fn range_at_index(&self, index: Index) -> &EpochRange {
+        self.ranges.iter().rev().find(|epoch_range| epoch_range.first <= index).unwrap_or(&self.ranges[0])
     }
 
-    /// The stretch of the last epoch.
-    pub fn latest(&self) -> &Stretch {
-        self.stretches.last().expect("there is always one")
+    /// The range of the last epoch.
+    pub fn latest(&self) -> &EpochRange {
+        self.ranges.last().expect("there is always one")
     }
 
-    /// The stretch of an epoch that some member names.
-    pub fn of(&self, epoch: Epoch) -> Result<&Stretch, Finding> {
-        let found = self.stretches.get(epoch.0 as usize);
+    /// The range of an epoch that a member refers to.
+    pub fn of(&self, epoch: Epoch) -> Result<&EpochRange, Finding> {
+        let found = self.ranges.get(epoch.0 as usize);
         found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is named, and no change to it is chosen")))
     }
 
-    /// The stretch of an epoch in which some member proposes or accepts a batch at `index`, which it must decide.
-    pub fn at(&self, epoch: Epoch, index: Index) -> Result<&Stretch, Finding> {
-        let stretch = self.of(epoch)?;
-        if index >= stretch.first && stretch.last.is_none_or(|last| index <= last) {
-            return Ok(stretch);
+    /// The range of an epoch in which a member proposes or accepts a batch. It must contain `index`.
+    pub fn at(&self, epoch: Epoch, index: Index) -> Result<&EpochRange, Finding> {
+        let epoch_range = self.of(epoch)?;
+        if index >= epoch_range.first && epoch_range.last.is_none_or(|last| index <= last) {
+            return Ok(epoch_range);
         }
-        let last = stretch.last.map_or("its end".to_string(), |last| last.to_string());
-        let first = stretch.first;
+        let last = epoch_range.last.map_or("its end".to_string(), |last| last.to_string());
+        let first = epoch_range.first;
         Err((Oracle::Epoch, format!("{index} is proposed in epoch {epoch}, which decides only {first} to {last}")))
     }
 }

@@ -15,7 +15,7 @@ pub struct Log {
     /// The cluster began with the state after this index. Zero for an empty state.
     base: Index,
     /// The result of executing the base, unless that is zero.
-    begun: Option<Outcome>,
+    base_outcome: Option<Outcome>,
     /// The indexes above the base.
     slots: Vec<Slot>,
     /// Everything up to this index is chosen.
@@ -32,7 +32,7 @@ struct Slot {
     /// Batches that leaders proposed here, each with the time of its first proposal.
     first_proposed: Vec<(Digest, Time)>,
     /// The first client batch sent for this index.
-    carried: Option<Digest>,
+    client_batch: Option<Digest>,
     /// The result of executing the batch, as the first member computed it.
     outcome: Option<Outcome>,
 }
@@ -44,7 +44,7 @@ struct Proposal {
     digest: Digest,
     /// Members that accepted it durably.
     accepted: NodeSet,
-    /// Those of them that have lost the acceptance since without being able to detect it.
+    /// Acceptors that have since lost the acceptance undetectably.
     forgotten: NodeSet,
 }
 
@@ -68,12 +68,12 @@ pub struct Outcome {
 impl Log {
     pub fn new(genesis: &Configuration) -> Self {
         let epochs = Epochs::new(genesis);
-        Self { epochs, base: Index::ZERO, begun: None, slots: Vec::new(), prefix: Index::ZERO }
+        Self { epochs, base: Index::ZERO, base_outcome: None, slots: Vec::new(), prefix: Index::ZERO }
     }
 
     /// The cluster begins with the state of a backup, as if everything up to `base` were chosen and executed.
     pub fn begin(&mut self, base: Index, outcome: Outcome) {
-        (self.base, self.begun, self.prefix) = (base, Some(outcome), base);
+        (self.base, self.base_outcome, self.prefix) = (base, Some(outcome), base);
     }
 
     /// The epochs that the log determines so far.
@@ -102,7 +102,7 @@ impl Log {
 
     /// The result of executing `index`.
     pub fn outcome(&self, index: Index) -> Option<Outcome> {
-        if index == self.base { self.begun } else { self.slot(index)?.outcome }
+        if index == self.base { self.base_outcome } else { self.slot(index)?.outcome }
     }
 
     /// Whether `node` holds a durable acceptance of this batch in this view.
@@ -119,8 +119,8 @@ impl Log {
 
     /// The highest durable acceptance of `node` in a view below `below`.
     pub fn accepted(&self, node: NodeId, index: Index, below: View) -> Option<(View, Digest)> {
-        let mine = self.slot(index)?.proposals.iter().filter(|p| p.view < below && p.is_held_by(node));
-        mine.map(|p| (p.view, p.digest)).max()
+        let held = self.slot(index)?.proposals.iter().filter(|p| p.view < below && p.is_held_by(node));
+        held.map(|p| (p.view, p.digest)).max()
     }
 
     /// The views in which any member has accepted something durably at `index`.
@@ -147,10 +147,10 @@ impl Log {
         view: View,
         index: Index,
         digest: Digest,
-        still_in: impl Fn(View) -> NodeSet,
+        may_accept_in: impl Fn(View) -> NodeSet,
     ) -> Result<(), Finding> {
-        let stretch = self.epochs.at(view.epoch(), index)?;
-        let limit = self.prefix.plus(stretch.draft.window);
+        let epoch_range = self.epochs.at(view.epoch(), index)?;
+        let limit = self.prefix.plus(epoch_range.draft.window);
         if index > limit {
             let prefix = self.prefix;
             return Err((
@@ -158,7 +158,7 @@ impl Log {
                 format!("{view} proposes {index}, but only {prefix} is chosen: the window ends at {limit}"),
             ));
         }
-        self.see_proposal(view, index, digest)?;
+        self.record_proposal(view, index, digest)?;
         let position = self.position(index);
         let quorums = &self.epochs.of(view.epoch())?.quorums;
         let slot = &mut self.slots[position];
@@ -168,12 +168,15 @@ impl Log {
         // A proposal is safe if no other batch can be chosen in a lower view, now or later (Lamport: "safe at" a
         // ballot).
         let other = slot.proposals.iter().filter(|p| p.view < view && p.digest != digest);
-        for Proposal { view: below, digest: rival, accepted, .. } in other.copied() {
-            let may_have = accepted.union(still_in(below));
-            if quorums.phase2(may_have) {
+        for Proposal { view: below, digest: conflicting, accepted, .. } in other.copied() {
+            let acceptors = accepted.union(may_accept_in(below));
+            if quorums.phase2(acceptors) {
                 return Err((
                     Oracle::Agreement,
-                    format!("{index}: {view} proposes {digest}; {rival} may be chosen in {below}, by {may_have}"),
+                    format!(
+                        "{index}: {view} proposes {digest}; {conflicting} \
+                         may be chosen in {below}, by {acceptors}"
+                    ),
                 ));
             }
         }
@@ -181,13 +184,13 @@ impl Log {
     }
 
     /// A message shows that `view` proposed this batch at this index.
-    pub fn see_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
+    pub fn record_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
         self.proposal(view, index, digest).map(|_| ())
     }
 
     /// Checks that a client batch sent for `index` is the only one ever sent for it.
-    pub fn carry(&mut self, index: Index, digest: Digest) -> Result<(), Finding> {
-        let first = *self.slot_mut(index)?.carried.get_or_insert(digest);
+    pub fn record_client_batch(&mut self, index: Index, digest: Digest) -> Result<(), Finding> {
+        let first = *self.slot_mut(index)?.client_batch.get_or_insert(digest);
         if first == digest {
             return Ok(());
         }
@@ -275,7 +278,7 @@ impl Log {
         }
         while let Some((_, digest)) = self.slot(self.prefix.next()).and_then(|slot| slot.chosen) {
             self.prefix = self.prefix.next();
-            self.epochs.chosen(self.prefix, digest);
+            self.epochs.on_chosen(self.prefix, digest);
         }
         Ok(())
     }

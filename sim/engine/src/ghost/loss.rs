@@ -1,11 +1,11 @@
 //! Members that have lost data: records that recovery could not identify, or the state in a snapshot. Checks that they
-//! do not claim to know it.
+//! do not rely on the lost data.
 //!
-//! A member with an *incomplete log* does not know everything that it has accepted. It must therefore not
-//! tell how far its log goes, not even to itself, and must report the loss in every promise, until all that it may have
-//! accepted before its restart is committed.
+//! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
+//! index, and must report the loss in every promise. This lasts until everything that it may have accepted before its
+//! restart is committed.
 
-use super::{Finding, Ghost, messages::EVERY_VIEW};
+use super::{Finding, Ghost, messages::VIEW_MAX};
 use crate::oracle::Oracle;
 use iosdb_core::{Index, NodeId};
 use std::collections::BTreeMap;
@@ -27,18 +27,18 @@ impl Losses {
 
 impl Ghost {
     /// A member starts; `loss` is its own statement that it lost records it cannot identify.
-    pub(super) fn starts(&mut self, node: NodeId, loss: bool) {
+    pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);
         if loss {
             let mut below = (self.log.first().0..=self.log.last().0).rev().map(Index);
-            let last = below.find(|index| self.log.accepted(node, *index, EVERY_VIEW).is_some());
+            let last = below.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some());
             self.losses.incomplete.insert(node, last.unwrap_or(Index::ZERO));
         }
     }
 
     /// A member cannot read its snapshot, which ends at `index`, either at its start or when a peer requests it.
-    pub(super) fn loses_snapshot(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
+    pub(super) fn on_snapshot_lost(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
         if self.member(node).volatile.applied < index {
             self.losses.stateless.insert(node, index);
         }
@@ -46,7 +46,7 @@ impl Ghost {
     }
 
     /// A member with an incomplete log considers it complete again.
-    pub(super) fn heals(&mut self, node: NodeId) -> Result<(), Finding> {
+    pub(super) fn check_log_repaired(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Recovery);
         let (last, prefix) = (self.losses.incomplete.remove(&node).unwrap_or(Index::ZERO), self.log.prefix());
         if last <= prefix {
@@ -61,15 +61,15 @@ impl Ghost {
     }
 
     /// `node` makes a statement that requires knowledge of everything it has accepted.
-    pub(super) fn knows_itself(&mut self, node: NodeId, oracle: Oracle, does: &str) -> Result<(), Finding> {
+    pub(super) fn check_log_complete(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), Finding> {
         if self.losses.is_incomplete(node) {
-            return Err((oracle, format!("{node} {does} although it has lost records that it cannot name")));
+            return Err((oracle, format!("{node} {action} although it has lost records that it cannot name")));
         }
         Ok(())
     }
 
     /// `node` answers a read in any mode.
-    pub(super) fn has_state(&mut self, node: NodeId) -> Result<(), Finding> {
+    pub(super) fn check_state_present(&mut self, node: NodeId) -> Result<(), Finding> {
         let applied = self.member(node).volatile.applied;
         match self.losses.stateless.get(&node) {
             Some(lost) if applied < *lost => Err((

@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 
 /// One member, as seen through its disk and its messages.
 #[derive(Clone, Debug)]
-pub struct MemberFacts {
+pub struct MemberModel {
     node: NodeId,
     /// The highest durable promise.
     pub promised: View,
     /// The highest promise that was ever durable. A lying disk may have lost it, but the candidate that received it
     /// still relies on it.
-    pub pledged: View,
-    /// The highest durable promise of a view of its own.
-    pub stood: View,
+    pub promised_ever: View,
+    /// The highest durable promise of one of the member's own views.
+    pub own_view_promised: View,
     /// The highest durable incarnation.
     pub incarnation: Incarnation,
     /// The index up to which a durable snapshot covers everything.
@@ -33,18 +33,19 @@ pub struct MemberFacts {
     pub joined: bool,
     /// The highest view for which it has sent a message that implies its promise. It must accept nothing in lower views
     /// afterwards.
-    pub vouched: View,
+    pub promise_sent: View,
     /// For each reader and epoch: the event at which the latest answer to its `HighWaterAsk` was sent.
-    pub reach_reported: BTreeMap<(NodeId, Epoch), u64>,
+    pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub followed: BTreeMap<NodeId, (View, u64)>,
-    /// The highest number of a question to a peer, in any incarnation of this disk.
-    question: u64,
-    /// The same for the disks that this one has replaced. Answers to their questions may still arrive.
-    inherited_question: Option<u64>,
+    /// The highest number of a request to a peer, in any incarnation of this disk.
+    request_number: u64,
+    /// The same for the disks that this one has replaced. Responses to their requests may still arrive.
+    inherited_request_number: Option<u64>,
     /// The index with whose state the cluster began.
     base: Index,
-    /// For each index above the base: the batch durably recorded as committed, and the event since which it is.
+    /// For each index above the base: the batch durably recorded as committed, and the event at which the record became
+    /// durable.
     committed: Vec<Option<(Digest, u64)>>,
     /// The current incarnation.
     pub volatile: Volatile,
@@ -60,7 +61,7 @@ pub struct Volatile {
     /// The promises of this incarnation with the event at which each was made, starting with the one found on disk. A
     /// promise waits for its own sync and may leave long after the next one was made. It need not include anything that
     /// became durable after it was made.
-    bound: Vec<(View, u64)>,
+    promises: Vec<(View, u64)>,
     /// The index up to which everything was executed.
     pub applied: Index,
     /// The last executed request: index and position.
@@ -73,15 +74,15 @@ pub struct Volatile {
     /// may wait until their clients have read others.
     pub confirmed: u64,
     /// All reads that arrived before this event are covered by the latest read index from a leader.
-    pub referred: u64,
-    /// Reads that have arrived and are not answered: connection, tag, and event of arrival. A client that has stopped
-    /// waiting may repeat the same read, perhaps in another mode.
-    reads: BTreeMap<(ConnectionId, u64, u64), AskedRead>,
+    pub read_index_received: u64,
+    /// Reads that have arrived and are not answered: connection, tag, and event of arrival. A client that has timed out
+    /// may retry the same read, perhaps in another mode.
+    reads: BTreeMap<(ConnectionId, u64, u64), PendingRead>,
 }
 
 /// The state of the cluster when a read arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AskedRead {
+pub struct PendingRead {
     pub mode: ReadMode,
     /// The event of its arrival.
     pub at: u64,
@@ -96,39 +97,39 @@ pub struct AskedRead {
 impl Volatile {
     /// The event at which the promise of `view`, or a later one that covers it, was made.
     pub fn promised_at(&self, view: View) -> u64 {
-        let later = self.bound.iter().find(|(bound, _)| *bound >= view).or(self.bound.last());
+        let later = self.promises.iter().find(|(promised, _)| *promised >= view).or(self.promises.last());
         later.map_or(0, |(_, event)| *event)
     }
 
     /// A read arrives.
-    pub fn ask(&mut self, connection: ConnectionId, tag: u64, asked: AskedRead) {
-        self.reads.insert((connection, tag, asked.at), asked);
+    pub fn add_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
+        self.reads.insert((connection, tag, read.at), read);
     }
 
     /// A read is refused. This removes its latest copy, because an earlier one may still be answered. If the copies
     /// have different modes, it is unknown which one was refused, and nothing is removed.
     pub fn refuse(&mut self, connection: ConnectionId, tag: u64) {
-        let waiting = self.asked(connection, tag);
+        let waiting = self.pending_reads(connection, tag);
         if let Some(last) = waiting.last().filter(|last| waiting.iter().all(|read| read.mode == last.mode)) {
             self.reads.remove(&(connection, tag, last.at));
         }
     }
 
     /// The unanswered copies of a read, oldest first. An answer may belong to any of them.
-    pub fn asked(&self, connection: ConnectionId, tag: u64) -> Vec<AskedRead> {
+    pub fn pending_reads(&self, connection: ConnectionId, tag: u64) -> Vec<PendingRead> {
         let range = (connection, tag, 0)..=(connection, tag, u64::MAX);
-        self.reads.range(range).map(|(_, asked)| *asked).collect()
+        self.reads.range(range).map(|(_, read)| *read).collect()
     }
 
     /// A read is answered.
-    pub fn answer(&mut self, connection: ConnectionId, tag: u64, asked: AskedRead) {
-        self.reads.remove(&(connection, tag, asked.at));
+    pub fn answer(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
+        self.reads.remove(&(connection, tag, read.at));
     }
 }
 
 /// A node's statement about one index, after a restart or in a promise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Statement {
+pub struct ReportedEntry {
     pub index: Index,
     /// The batch it holds and the view of its acceptance.
     pub accepted: Option<(View, Digest)>,
@@ -140,49 +141,57 @@ pub struct Statement {
     pub certain: bool,
 }
 
-impl MemberFacts {
+impl MemberModel {
     /// A member with an empty disk.
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
             promised: View::ZERO,
-            pledged: View::ZERO,
-            stood: View::ZERO,
+            promised_ever: View::ZERO,
+            own_view_promised: View::ZERO,
             incarnation: Incarnation::default(),
             snapshot: Index::ZERO,
             recorded: Index::ZERO,
             accepted: Index::ZERO,
             nonce: None,
             joined: false,
-            vouched: View::ZERO,
-            reach_reported: BTreeMap::new(),
+            promise_sent: View::ZERO,
+            high_water_sent: BTreeMap::new(),
             followed: BTreeMap::new(),
-            question: 0,
-            inherited_question: None,
+            request_number: 0,
+            inherited_request_number: None,
             base: Index::ZERO,
             committed: Vec::new(),
             volatile: Volatile::default(),
         }
     }
 
-    /// It begins with a durable snapshot of this index.
+    /// The member begins with a durable snapshot of this index.
     pub fn begin(&mut self, base: Index) {
         (self.base, self.snapshot) = (base, base);
     }
 
-    /// The member with an empty disk that joins in place of its disk. What the old one has said remains said.
+    /// The state after an empty disk replaces this one. Messages that the old disk has sent still count.
     pub fn successor(&self) -> Self {
-        let Self { node, pledged, base, ref reach_reported, ref followed, .. } = *self;
-        let (reach_reported, followed) = (reach_reported.clone(), followed.clone());
-        let inherited_question = self.inherited_question.max(Some(self.question));
-        Self { pledged, base, joined: true, reach_reported, followed, inherited_question, ..Self::new(node) }
+        let Self { node, promised_ever, base, ref high_water_sent, ref followed, .. } = *self;
+        let (high_water_sent, followed) = (high_water_sent.clone(), followed.clone());
+        let inherited_request_number = self.inherited_request_number.max(Some(self.request_number));
+        Self {
+            promised_ever,
+            base,
+            joined: true,
+            high_water_sent,
+            followed,
+            inherited_request_number,
+            ..Self::new(node)
+        }
     }
 
-    /// It sends a question whose answer names only this number and an incarnation. Each disk counts its incarnations
-    /// from the start, so the number must be above those of earlier disks.
-    pub fn ask(&mut self, number: u64) -> Result<(), Finding> {
-        self.question = self.question.max(number);
-        match self.inherited_question.filter(|highest| number <= *highest) {
+    /// The member sends a request whose response carries only this number and an incarnation. Each disk counts its
+    /// incarnations from the start, so the number must be above those of earlier disks.
+    pub fn record_request_number(&mut self, number: u64) -> Result<(), Finding> {
+        self.request_number = self.request_number.max(number);
+        match self.inherited_request_number.filter(|highest| number <= *highest) {
             None => Ok(()),
             Some(highest) => Err((
                 Oracle::Epoch,
@@ -195,21 +204,21 @@ impl MemberFacts {
         self.node
     }
 
-    /// Its identity record became durable.
+    /// The identity record became durable.
     pub fn identify(&mut self, promised: View, incarnation: Incarnation) {
         self.promised = self.promised.max(promised);
-        self.pledged = self.pledged.max(promised);
+        self.promised_ever = self.promised_ever.max(promised);
         if promised.node == self.node {
-            self.stood = self.stood.max(promised);
+            self.own_view_promised = self.own_view_promised.max(promised);
         }
         self.incarnation = self.incarnation.max(incarnation);
     }
 
     /// Sets the durable state back to `before`. Statements made since then remain.
-    pub fn forget(&mut self, before: MemberFacts) {
-        let MemberFacts { promised, snapshot, recorded, accepted, vouched, committed, .. } = before;
+    pub fn forget(&mut self, before: MemberModel) {
+        let MemberModel { promised, snapshot, recorded, accepted, promise_sent, committed, .. } = before;
         (self.promised, self.snapshot, self.recorded) = (promised, snapshot, recorded);
-        (self.accepted, self.vouched, self.committed) = (accepted, vouched, committed);
+        (self.accepted, self.promise_sent, self.committed) = (accepted, promise_sent, committed);
     }
 
     /// A commit record became durable. The log has already checked the index and the batch.
@@ -238,7 +247,7 @@ impl MemberFacts {
         let node = self.node;
         let number = self.volatile.number + 1;
         self.volatile =
-            Volatile { number, promised: Some(promised), bound: vec![(promised, event)], ..Volatile::default() };
+            Volatile { number, promised: Some(promised), promises: vec![(promised, event)], ..Volatile::default() };
         if promised < self.promised {
             let durable = self.promised;
             return Err((Oracle::Promise, format!("{node} opens with promise {promised}; {durable} was durable")));
@@ -261,14 +270,14 @@ impl MemberFacts {
             }
             _ => {
                 self.volatile.promised = Some(view);
-                self.volatile.bound.push((view, event));
+                self.volatile.promises.push((view, event));
                 Ok(())
             }
         }
     }
 
     /// A message leaves that relies on the promise of `view`. `what` names the message.
-    pub fn vouch(&mut self, view: View, what: &str) -> Result<(), Finding> {
+    pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), Finding> {
         if view > self.promised {
             let (node, durable) = (self.node, self.promised);
             return Err((
@@ -276,7 +285,7 @@ impl MemberFacts {
                 format!("{node} sends {what} of {view} while only the promise of {durable} is durable"),
             ));
         }
-        self.vouched = self.vouched.max(view);
+        self.promise_sent = self.promise_sent.max(view);
         Ok(())
     }
 
@@ -316,16 +325,16 @@ impl MemberFacts {
 
 /// The durable records at one index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct DurableEntry {
     /// The relevant acceptance with the highest view.
     pub accepted: Option<(View, Digest)>,
     /// The batch recorded as committed.
     pub committed: Option<Digest>,
 }
 
-impl Held {
+impl DurableEntry {
     /// Whether an answer includes this record, or admits that it may be lost.
-    pub fn agrees_with(&self, reported: Option<Statement>, loss: bool) -> bool {
+    pub fn agrees_with(&self, reported: Option<ReportedEntry>, loss: bool) -> bool {
         if self.committed.is_none() && self.accepted.is_none() {
             return true;
         }
@@ -353,7 +362,7 @@ impl Held {
     }
 }
 
-impl std::fmt::Display for Held {
+impl std::fmt::Display for DurableEntry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.committed, self.accepted) {
             (Some(digest), _) => write!(f, "committed {digest}"),
@@ -364,7 +373,7 @@ impl std::fmt::Display for Held {
 }
 
 /// Describes a node's statement.
-pub fn describe(reported: Option<Statement>) -> String {
+pub fn describe(reported: Option<ReportedEntry>) -> String {
     let Some(reported) = reported else { return "absent".to_string() };
     let mut text = match reported.accepted {
         Some((_, digest)) if reported.committed => format!("committed {digest}"),
@@ -382,12 +391,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_may_be_forgotten_with_a_loss_and_a_vote_never() {
+    fn loss_excuses_a_missing_commit_but_not_a_missing_vote() {
         let view = |round| View { round, node: NodeId(0) };
         let (this, other) = (Digest(1), Digest(2));
-        let held = Held { accepted: Some((view(2), this)), committed: Some(this) };
+        let held = DurableEntry { accepted: Some((view(2), this)), committed: Some(this) };
         let reported = |round, digest, committed, certain| {
-            Some(Statement {
+            Some(ReportedEntry {
                 index: Index(1),
                 accepted: Some((view(round), digest)),
                 committed,

@@ -2,7 +2,7 @@
 
 use super::{
     Finding, Ghost,
-    member::{AskedRead, Held, Statement, Volatile, describe},
+    member::{DurableEntry, PendingRead, ReportedEntry, Volatile, describe},
 };
 use crate::oracle::Oracle;
 use iosdb_core::{
@@ -16,11 +16,11 @@ use xxhash_rust::xxh3::xxh3_64;
 const BATCH_HEAD: usize = 13;
 
 /// Higher than every view.
-pub(super) const EVERY_VIEW: View = View { round: u64::MAX, node: NodeId(u8::MAX) };
+pub(super) const VIEW_MAX: View = View { round: u64::MAX, node: NodeId(u8::MAX) };
 
 /// The scope of a node's report about its log, after a restart or in a promise.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answer {
+pub(super) struct ReportScope {
     pub(super) from: Index,
     /// The first index that is not covered.
     pub(super) to: Index,
@@ -39,57 +39,67 @@ impl Ghost {
             return Err((Oracle::Bounds, format!("{node} sends to itself")));
         }
         match message {
-            PeerMessage::Hello(hello) => self.hello(node, hello),
-            PeerMessage::PreVote { view } => self.owns(node, *view, "starts a pre-vote for"),
-            PeerMessage::Transfer { view } | PeerMessage::Released { view } => self.owns(node, *view, "hands over"),
+            PeerMessage::Hello(hello) => self.check_hello(node, hello),
+            PeerMessage::PreVote { view } => self.check_view_owner(node, *view, "starts a pre-vote for"),
+            PeerMessage::Transfer { view } | PeerMessage::Released { view } => {
+                self.check_view_owner(node, *view, "hands over")
+            }
             PeerMessage::Prepare { view, .. } => {
-                self.owns(node, *view, "prepares")?;
-                self.vouch(node, *view, "Prepare")
+                self.check_view_owner(node, *view, "prepares")?;
+                self.check_promise_durable(node, *view, "Prepare")
             }
             PeerMessage::BatchesAsk { view, .. } => {
-                self.owns(node, *view, "fetches batches for")?;
-                self.vouch(node, *view, "BatchesAsk")
+                self.check_view_owner(node, *view, "fetches batches for")?;
+                self.check_promise_durable(node, *view, "BatchesAsk")
             }
-            PeerMessage::Promise(promise) => self.promise(node, promise),
+            PeerMessage::Promise(promise) => self.check_promise(node, promise),
             PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_) | PeerMessage::Delegate { .. } => {
                 self.check_proposal(node, message)
             }
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 self.checks.count(Oracle::Proposal);
-                self.log.see_proposal(*view, *index, *digest)?;
-                self.holds(node, "acknowledges", *view, *index, *digest)?;
+                self.log.record_proposal(*view, *index, *digest)?;
+                self.check_acceptance_durable(node, "acknowledges", *view, *index, *digest)?;
                 self.check_incarnation(node, *incarnation)?;
-                self.vouch(node, *view, "Accepted")
+                self.check_promise_durable(node, *view, "Accepted")
             }
-            PeerMessage::Chosen { index, digest, .. } => self.chosen(node, "tells", *index, *digest),
+            PeerMessage::Chosen { index, digest, .. } => self.check_chosen(node, "tells", *index, *digest),
             PeerMessage::Heartbeat { view, commit_index, .. } => {
-                self.owns(node, *view, "sends heartbeats of")?;
-                self.vouch(node, *view, "Heartbeat")?;
+                self.check_view_owner(node, *view, "sends heartbeats of")?;
+                self.check_promise_durable(node, *view, "Heartbeat")?;
                 self.check_commit_index(node, "Heartbeat", *commit_index)
             }
             PeerMessage::Entries { leading, entries, .. } => {
-                entries.iter().try_for_each(|(index, batch)| self.chosen(node, "hands out", *index, batch.digest()))?;
+                entries
+                    .iter()
+                    .try_for_each(|(index, batch)| self.check_chosen(node, "hands out", *index, batch.digest()))?;
                 leading
                     .as_deref()
                     .map_or(Ok(()), |(_, commit_index)| self.check_commit_index(node, "Entries", *commit_index))
             }
-            PeerMessage::Diverged { index, state_hash } => self.is_state(node, "vouches for", *index, *state_hash),
+            PeerMessage::Diverged { index, state_hash } => {
+                self.check_state_hash(node, "vouches for", *index, *state_hash)
+            }
             PeerMessage::HeartbeatAck { view, checkpoint, .. } => {
-                self.follows(node, *view, checkpoint.as_deref().copied())
+                self.check_heartbeat_ack(node, *view, checkpoint.as_deref().copied())
             }
             PeerMessage::HighWater { high, commit_index, view, .. } => {
-                self.check_reach(node, (to, view.epoch()), *high, *commit_index)
+                self.check_high_water(node, (to, view.epoch()), *high, *commit_index)
             }
-            PeerMessage::ReadIndex { index: Some(index), .. } => self.refers(node, to, *index),
+            PeerMessage::ReadIndex { index: Some(index), .. } => self.check_read_index(node, to, *index),
             // The promise named here only makes the receiver try a higher view, so it need not be durable.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
-            PeerMessage::Forward { nonce, batch, .. } => self.batch(node, batch).and(self.asks(node, nonce.1)),
-            PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => self.asks(node, nonce.1),
-            PeerMessage::ForwardChange(request) => self.asks(node, request.nonce.1),
-            PeerMessage::ChangeAnswer { nonce, .. } => self.answers_change(node, to, *nonce),
+            PeerMessage::Forward { nonce, batch, .. } => {
+                self.check_batch_size(node, batch).and(self.check_request_number(node, nonce.1))
+            }
+            PeerMessage::ReadIndexAsk { nonce } | PeerMessage::HighWaterAsk { nonce } => {
+                self.check_request_number(node, nonce.1)
+            }
+            PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce.1),
+            PeerMessage::ChangeAnswer { nonce, .. } => self.check_change_answer(node, to, *nonce),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
-            PeerMessage::SnapshotOffer { seal } => self.offers(node, seal),
-            PeerMessage::SnapshotChunk { seal, .. } => self.offers(node, seal),
+            PeerMessage::SnapshotOffer { seal } => self.check_snapshot_offer(node, seal),
+            PeerMessage::SnapshotChunk { seal, .. } => self.check_snapshot_offer(node, seal),
             PeerMessage::Refused { .. }
             | PeerMessage::ReadIndex { index: None, .. }
             | PeerMessage::Fetch { .. }
@@ -111,59 +121,68 @@ impl Ghost {
                     return Err((Oracle::Leadership, format!("{node} sends an Accept that {coordinator} shall count")));
                 }
                 self.check_commit_index(node, "Accept", *commit_index)?;
-                self.proposes(node, *view, *index, batch)?;
-                if view.node == node { self.vouch(node, *view, "Accept") } else { Ok(()) }
+                self.check_proposed_batch(node, *view, *index, batch)?;
+                if view.node == node { self.check_promise_durable(node, *view, "Accept") } else { Ok(()) }
             }
             PeerMessage::AcceptDigest(accept) => {
                 self.check_commit_index(node, "AcceptDigest", accept.commit_index)?;
                 self.checks.count(Oracle::Proposal);
-                self.log.see_proposal(accept.view, accept.index, accept.digest)?;
-                if accept.view.node == node { self.vouch(node, accept.view, "AcceptDigest") } else { Ok(()) }
+                self.log.record_proposal(accept.view, accept.index, accept.digest)?;
+                if accept.view.node == node {
+                    self.check_promise_durable(node, accept.view, "AcceptDigest")
+                } else {
+                    Ok(())
+                }
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
-                self.owns(node, *view, "proposes in")?;
+                self.check_view_owner(node, *view, "proposes in")?;
                 self.check_commit_index(node, "Delegate", *commit_index)?;
-                self.proposes(node, *view, *index, batch)?;
-                self.vouch(node, *view, "Delegate")
+                self.check_proposed_batch(node, *view, *index, batch)?;
+                self.check_promise_durable(node, *view, "Delegate")
             }
             other => unreachable!("{other} is no proposal"),
         }
     }
 
-    fn asks(&mut self, node: NodeId, number: u64) -> Result<(), Finding> {
+    fn check_request_number(&mut self, node: NodeId, number: u64) -> Result<(), Finding> {
         self.checks.count(Oracle::Epoch);
-        self.member(node).ask(number)
+        self.member(node).record_request_number(number)
     }
 
     /// A node offers a snapshot or sends a part of it.
-    fn offers(&mut self, node: NodeId, seal: &SnapshotSeal) -> Result<(), Finding> {
-        self.compacted(node, "offers", seal.index)?;
-        self.is_state(node, "offers", seal.index, seal.state_hash)
+    fn check_snapshot_offer(&mut self, node: NodeId, seal: &SnapshotSeal) -> Result<(), Finding> {
+        self.check_snapshot_durable(node, "offers", seal.index)?;
+        self.check_state_hash(node, "offers", seal.index, seal.state_hash)
     }
 
     /// A node acknowledges a heartbeat.
-    fn follows(&mut self, node: NodeId, view: View, checkpoint: Option<(Index, u64)>) -> Result<(), Finding> {
+    fn check_heartbeat_ack(
+        &mut self,
+        node: NodeId,
+        view: View,
+        checkpoint: Option<(Index, u64)>,
+    ) -> Result<(), Finding> {
         let at = self.events;
         self.member(node).followed.insert(view.node, (view, at));
         if self.log.epochs().of(view.epoch())?.lease().is_some() {
             self.granted.insert((node, view.node), (view, self.now));
         }
         if let Some((index, state_hash)) = checkpoint {
-            self.is_state(node, "reports", index, state_hash)?;
+            self.check_state_hash(node, "reports", index, state_hash)?;
         }
-        self.vouch(node, view, "HeartbeatAck")
+        self.check_promise_durable(node, view, "HeartbeatAck")
     }
 
     /// A node sends a batch to be accepted.
-    fn proposes(&mut self, node: NodeId, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
-        self.batch(node, batch)?;
+    fn check_proposed_batch(&mut self, node: NodeId, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
+        self.check_batch_size(node, batch)?;
         self.checks.count(Oracle::Proposal);
-        self.log.see_proposal(view, index, batch.digest())?;
-        self.stamped(view, index, batch)?;
-        self.carries(index, batch)
+        self.log.record_proposal(view, index, batch.digest())?;
+        self.check_stamp(view, index, batch)?;
+        self.check_exclusivity(index, batch)
     }
 
-    fn hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
+    fn check_hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
         self.check_incarnation(node, hello.incarnation)?;
         let nonce = *self.member(node).nonce.get_or_insert(hello.nonce);
         if nonce != hello.nonce {
@@ -175,64 +194,64 @@ impl Ghost {
         Ok(())
     }
 
-    fn promise(&mut self, node: NodeId, promise: &Promise) -> Result<(), Finding> {
-        self.vouch(node, promise.view, "Promise")?;
+    fn check_promise(&mut self, node: NodeId, promise: &Promise) -> Result<(), Finding> {
+        self.check_promise_durable(node, promise.view, "Promise")?;
         self.check_commit_index(node, "Promise", promise.commit_index)?;
         self.checks.count(Oracle::Recovery);
         if !promise.loss {
-            self.knows_itself(node, Oracle::Recovery, "promises that it tells everything")?;
+            self.check_log_complete(node, Oracle::Recovery, "promises that it tells everything")?;
         }
-        let reported = promise.entries.iter().map(|entry| Statement {
+        let reported = promise.entries.iter().map(|entry| ReportedEntry {
             index: entry.index,
             accepted: entry.acceptance(),
             committed: entry.committed,
             unknown: entry.unknown,
             certain: entry.certain,
         });
-        self.compacted(node, "promises", promise.compacted_below)?;
+        self.check_snapshot_durable(node, "promises", promise.compacted_below)?;
         // Entries up to the commit index are covered as a whole. Acceptances in the promised view or above were made
         // after the promise.
         let from = promise.from.max(promise.commit_index.max(promise.compacted_below).next());
         let until = self.member(node).volatile.promised_at(promise.view);
-        let answer = Answer { from, to: promise.to, below: promise.view, until, loss: promise.loss };
-        self.check_statements(node, answer, reported, "promises")?;
+        let scope = ReportScope { from, to: promise.to, below: promise.view, until, loss: promise.loss };
+        self.check_reported_entries(node, scope, reported, "promises")?;
         for entry in &promise.entries {
             let Some((view, digest)) = entry.acceptance() else { continue };
             if entry.committed {
-                self.chosen(node, "promises", entry.index, digest)?;
+                self.check_chosen(node, "promises", entry.index, digest)?;
             } else {
-                self.holds(node, "promises", view, entry.index, digest)?;
+                self.check_acceptance_durable(node, "promises", view, entry.index, digest)?;
             }
         }
         Ok(())
     }
 
     /// Compares a node's report, in ascending order of index, with its durable records.
-    pub(super) fn check_statements(
+    pub(super) fn check_reported_entries(
         &self,
         node: NodeId,
-        answer: Answer,
-        reported: impl Iterator<Item = Statement>,
-        does: &str,
+        scope: ReportScope,
+        reported: impl Iterator<Item = ReportedEntry>,
+        action: &str,
     ) -> Result<(), Finding> {
         let mut reported = reported.peekable();
-        let end = answer.to.min(self.log.last().next());
-        for index in (answer.from.max(self.log.first()).0..end.0).map(Index) {
+        let end = scope.to.min(self.log.last().next());
+        for index in (scope.from.max(self.log.first()).0..end.0).map(Index) {
             while reported.next_if(|entry| entry.index < index).is_some() {}
             let entry = reported.next_if(|entry| entry.index == index);
-            let accepted = self.log.accepted(node, index, answer.below);
-            let committed = self.members[usize::from(node.0)].committed_by(index, answer.until);
-            let held = Held { accepted, committed };
-            if !held.agrees_with(entry, answer.loss) {
+            let accepted = self.log.accepted(node, index, scope.below);
+            let committed = self.members[usize::from(node.0)].committed_by(index, scope.until);
+            let held = DurableEntry { accepted, committed };
+            if !held.agrees_with(entry, scope.loss) {
                 let reported = describe(entry);
-                return Err((Oracle::Recovery, format!("{node} {does} {index} as {reported}; durable is {held}")));
+                return Err((Oracle::Recovery, format!("{node} {action} {index} as {reported}; durable is {held}")));
             }
         }
         Ok(())
     }
 
-    /// A node tells readers the last index of its log.
-    fn check_reach(
+    /// A node reports to readers the last index of its log.
+    fn check_high_water(
         &mut self,
         node: NodeId,
         (to, epoch): (NodeSet, Epoch),
@@ -240,20 +259,20 @@ impl Ghost {
         commit_index: Index,
     ) -> Result<(), Finding> {
         let at = self.events;
-        self.member(node).reach_reported.extend(to.iter().map(|reader| ((reader, epoch), at)));
+        self.member(node).high_water_sent.extend(to.iter().map(|reader| ((reader, epoch), at)));
         if !self.votes(node, epoch)? {
             return Err((Oracle::Epoch, format!("{node} answers a quorum read, and has no vote in epoch {epoch}")));
         }
-        self.knows_itself(node, Oracle::Read, "says how far its log goes")?;
+        self.check_log_complete(node, Oracle::Read, "says how far its log goes")?;
         self.check_commit_index(node, "HighWater", commit_index)?;
-        self.covers(node, high)
+        self.check_last_index(node, high)
     }
 
     /// A node states that its log does not extend beyond `high`.
-    fn covers(&mut self, node: NodeId, high: Index) -> Result<(), Finding> {
+    fn check_last_index(&mut self, node: NodeId, high: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let mut above = (high.next().0..self.log.last().next().0).map(Index);
-        match above.find(|index| self.log.accepted(node, *index, EVERY_VIEW).is_some()) {
+        match above.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some()) {
             None => Ok(()),
             Some(index) => {
                 Err((Oracle::Read, format!("{node} says that its log ends at {high}; it has accepted {index} durably")))
@@ -262,29 +281,29 @@ impl Ghost {
     }
 
     /// A forwarded change gets one answer in the whole cluster. Otherwise a refusal would not be final.
-    fn answers_change(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
+    fn check_change_answer(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
         self.checks.count(Oracle::Proposal);
-        if to.difference(self.outcasts).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
+        if to.difference(self.rejected).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
             return Ok(());
         }
         Err((Oracle::Proposal, format!("{node} answers a change that {to} has forwarded for the second time")))
     }
 
-    fn batch(&mut self, node: NodeId, batch: &Batch) -> Result<(), Finding> {
+    fn check_batch_size(&mut self, node: NodeId, batch: &Batch) -> Result<(), Finding> {
         let commands = batch.len();
-        self.bounded(node, "batch", commands, self.options.max_batch)?;
+        self.check_bound(node, "batch", commands, self.options.max_batch)?;
         let bytes = batch.bytes().len().saturating_sub(commands.saturating_mul(REQUEST_OVERHEAD));
         // A single request above the limit gets a batch of its own.
         let limit = if commands > 1 { self.options.max_batch_bytes + BATCH_HEAD } else { usize::MAX };
-        self.bounded(node, "batch bytes", bytes, limit)
+        self.check_bound(node, "batch bytes", bytes, limit)
     }
 
-    fn carries(&mut self, index: Index, batch: &Batch) -> Result<(), Finding> {
-        if batch.is_empty() || !self.log.epochs().deciding(index).draft.index_exclusivity {
+    fn check_exclusivity(&mut self, index: Index, batch: &Batch) -> Result<(), Finding> {
+        if batch.is_empty() || !self.log.epochs().range_at_index(index).draft.index_exclusivity {
             return Ok(());
         }
         self.checks.count(Oracle::Exclusivity);
-        self.log.carry(index, batch.digest())
+        self.log.record_client_batch(index, batch.digest())
     }
 
     // ---- Replies to clients.
@@ -296,7 +315,7 @@ impl Ghost {
         response: &ClientResponse,
     ) -> Result<(), Finding> {
         match response {
-            ClientResponse::Read { tag, .. } => self.read(node, connection, *tag),
+            ClientResponse::Read { tag, .. } => self.check_read(node, connection, *tag),
             ClientResponse::Refused { request: RequestKey::Tag(tag), .. } => {
                 self.member(node).volatile.refuse(connection, *tag);
                 Ok(())
@@ -320,44 +339,47 @@ impl Ghost {
                         ),
                     ));
                 }
-                self.answers(node, index)
+                self.check_reply_executed(node, index)
             }
-            ClientResponse::Registered { session, .. } => self.answers(node, self.stamps.registered(*session)),
+            ClientResponse::Registered { session, .. } => {
+                self.check_reply_executed(node, self.stamps.registered(*session))
+            }
             _ => Ok(()),
         }
     }
 
     /// A read is answered. The answer must be valid for one of the modes in which the read was requested.
-    fn read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
+    fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
-        self.has_state(node)?;
+        self.check_state_present(node)?;
         let mut last = None;
-        for asked in self.member(node).volatile.asked(connection, tag) {
-            let found = match asked.mode {
+        for read in self.member(node).volatile.pending_reads(connection, tag) {
+            let result = match read.mode {
                 // Whether such a state ever existed is checked on the clients' history.
                 ReadMode::Stale => Ok(()),
                 ReadMode::Participant => {
-                    let otherwise = || self.confirmed(node, asked).or_else(|_| self.referred(node, asked));
-                    self.surveyed(node, asked).or_else(|why| otherwise().map_err(|_| why))
+                    let otherwise =
+                        || self.check_leader_read(node, read).or_else(|_| self.check_read_index_read(node, read));
+                    self.check_quorum_read(node, read).or_else(|error| otherwise().map_err(|_| error))
                 }
-                ReadMode::Leader => {
-                    self.confirmed(node, asked).or_else(|why| self.referred(node, asked).map_err(|_| why))
-                }
+                ReadMode::Leader => self
+                    .check_leader_read(node, read)
+                    .or_else(|error| self.check_read_index_read(node, read).map_err(|_| error)),
             };
-            if found.is_ok() {
-                self.member(node).volatile.answer(connection, tag, asked);
+            if result.is_ok() {
+                self.member(node).volatile.answer(connection, tag, read);
                 return Ok(());
             }
-            last = Some(found);
+            last = Some(result);
         }
-        let unasked = || (Oracle::Read, format!("{node} answers read {tag} of {connection}, which nobody asked"));
-        last.unwrap_or_else(|| Err(unasked()))
+        let unrequested = || (Oracle::Read, format!("{node} answers read {tag} of {connection}, which nobody asked"));
+        last.unwrap_or_else(|| Err(unrequested()))
     }
 
     /// A node that answers a linearizable read must have executed everything that any member had executed when the read
     /// arrived.
-    fn sees(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
-        let (applied, executed) = (self.members[usize::from(node.0)].volatile.applied, asked.executed);
+    fn check_read_is_current(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+        let (applied, executed) = (self.members[usize::from(node.0)].volatile.applied, read.executed);
         if applied >= executed {
             return Ok(());
         }
@@ -367,24 +389,23 @@ impl Ghost {
         ))
     }
 
-    /// After a participant read arrived, a phase 1 quorum told the reader the last index of their logs (a quorum read).
-    /// All of them were in the same epoch. The read is also valid if a leader confirmed it like one of its own, or like
-    /// one referred to it by a participant.
-    fn surveyed(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
-        self.sees(node, asked)?;
+    /// After a participant read arrived, a phase 1 quorum sent the reader the last index of their logs (a quorum read).
+    /// All of them were in the same epoch. The read is also valid as a leader read or with a read index.
+    fn check_quorum_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+        self.check_read_is_current(node, read)?;
         let mut reported = NodeSet::EMPTY;
-        for epoch in (asked.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
-            let stretch = self.log.epochs().of(epoch)?;
-            // A reader that holds the last entry waits for the end of the epoch. The next one may be at work by then.
-            if stretch.last.is_some_and(|last| asked.accepted >= last) {
+        for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
+            let epoch_range = self.log.epochs().of(epoch)?;
+            // A reader that holds the last entry waits for the end of the epoch. The next one may be active by then.
+            if epoch_range.last.is_some_and(|last| read.accepted >= last) {
                 continue;
             }
             let has_reported = |id: &NodeId| {
-                let at = self.members[usize::from(id.0)].reach_reported.get(&(node, epoch));
-                *id == node && !self.losses.is_incomplete(node) || at.is_some_and(|at| *at > asked.at)
+                let at = self.members[usize::from(id.0)].high_water_sent.get(&(node, epoch));
+                *id == node && !self.losses.is_incomplete(node) || at.is_some_and(|at| *at > read.at)
             };
             reported = self.everyone.iter().filter(has_reported).collect();
-            if stretch.quorums.phase1(reported) {
+            if epoch_range.quorums.phase1(reported) {
                 return Ok(());
             }
         }
@@ -393,18 +414,18 @@ impl Ghost {
 
     /// A leader may have been replaced unnoticed since its last heartbeat. It was still the leader when the read
     /// arrived if a phase 2 quorum followed it after that, or if it held a lease.
-    fn confirmed(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
-        self.sees(node, asked)?;
+    fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+        self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.led else {
             return Err((Oracle::Read, format!("{node} answers a read without ever having led")));
         };
         let Volatile { leased, confirmed, .. } = &self.members[usize::from(node.0)].volatile;
-        if leased.is_some_and(|at| at >= asked.at) || asked.at < *confirmed {
+        if leased.is_some_and(|at| at >= read.at) || read.at < *confirmed {
             return Ok(());
         }
         let follows = |id: &NodeId| {
             let last = self.members[usize::from(id.0)].followed.get(&node);
-            *id == node || last.is_some_and(|(followed, at)| *followed == view && *at > asked.at)
+            *id == node || last.is_some_and(|(followed, at)| *followed == view && *at > read.at)
         };
         let followers: NodeSet = self.everyone.iter().filter(follows).collect();
         if self.log.epochs().of(view.epoch())?.quorums.phase2(followers) {
@@ -439,7 +460,7 @@ impl Ghost {
 
     /// A leader answers read index requests. The answer covers reads that had arrived before a phase 2 quorum last
     /// followed the leader, or before it last relied on its lease.
-    fn refers(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
+    fn check_read_index(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let Some(view) = self.member(node).volatile.led else {
             return Err((Oracle::Read, format!("{node} tells {to} to read up to {index} without ever having led")));
@@ -450,22 +471,22 @@ impl Ghost {
         };
         for reader in to.iter() {
             let volatile = &mut self.member(reader).volatile;
-            volatile.referred = volatile.referred.max(event);
+            volatile.read_index_received = volatile.read_index_received.max(event);
         }
         Ok(())
     }
 
     /// After a read arrived at a participant, a confirmed leader sent the read index.
-    fn referred(&self, node: NodeId, asked: AskedRead) -> Result<(), Finding> {
-        self.sees(node, asked)?;
-        if asked.at < self.members[usize::from(node.0)].volatile.referred {
+    fn check_read_index_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
+        self.check_read_is_current(node, read)?;
+        if read.at < self.members[usize::from(node.0)].volatile.read_index_received {
             return Ok(());
         }
         Err((Oracle::Read, format!("{node} answers a read that no leader has confirmed since it arrived")))
     }
 
     /// A reply reports the effect of the log up to `index`.
-    fn answers(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
+    fn check_reply_executed(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Commit);
         let (applied, prefix) = (self.member(node).volatile.applied, self.log.prefix());
         if index <= applied.min(prefix) {

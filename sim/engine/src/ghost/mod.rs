@@ -26,8 +26,8 @@ mod tests;
 use log::Log;
 pub use log::Outcome;
 use loss::Losses;
-use member::{AskedRead, MemberFacts, Statement};
-use messages::{Answer, EVERY_VIEW};
+use member::{MemberModel, PendingRead, ReportedEntry};
+use messages::{ReportScope, VIEW_MAX};
 use time::Stamps;
 
 use crate::oracle::{Checks, Oracle, Violation};
@@ -39,7 +39,7 @@ use iosdb_core::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A violated property: the oracle and a sentence.
+/// A violated property: the oracle and a description.
 type Finding = (Oracle, String);
 
 /// A request that took effect.
@@ -51,9 +51,9 @@ struct Effect {
     reply: Option<(Revision, u64)>,
 }
 
-/// A position in the order in which requests took effect.
+/// An executed request. The ordering is the order of execution.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Taken {
+pub struct ExecutedRequest {
     /// The log index of its batch.
     pub index: Index,
     /// Its position in the batch.
@@ -76,11 +76,11 @@ pub struct Ghost {
     /// The sum of all forward clock jumps.
     jumped: Span,
     log: Log,
-    members: Vec<MemberFacts>,
+    members: Vec<MemberModel>,
     /// Members whose disk may go back to an earlier state, with that state: a disk that lies about syncs, or a copy.
-    remembered: Vec<(MemberFacts, Log)>,
+    rollback_points: Vec<(MemberModel, Log)>,
     /// Members that run on an old copy that their peers reject. Their state and messages are ignored.
-    outcasts: NodeSet,
+    rejected: NodeSet,
     /// For each view that had a leader: the leader's incarnation at that time.
     led: BTreeMap<View, u64>,
     effects: BTreeMap<(SessionId, Sequence), Effect>,
@@ -110,9 +110,9 @@ impl Ghost {
             rate_ppm: u64::from(rate_ppm),
             jumped: Span::ZERO,
             log: Log::new(configuration),
-            members: everyone.iter().map(MemberFacts::new).collect(),
-            remembered: Vec::new(),
-            outcasts: NodeSet::EMPTY,
+            members: everyone.iter().map(MemberModel::new).collect(),
+            rollback_points: Vec::new(),
+            rejected: NodeSet::EMPTY,
             answered_changes: BTreeSet::new(),
             led: BTreeMap::new(),
             effects: BTreeMap::new(),
@@ -179,14 +179,14 @@ impl Ghost {
     /// Whether the disk of `node` has voted, and must stop in the end because it has no vote in the last epoch.
     pub fn is_removed(&self, node: NodeId) -> bool {
         let member = &self.members[usize::from(node.0)];
-        let has_voted = !member.joined || member.vouched > View::ZERO;
+        let has_voted = !member.joined || member.promise_sent > View::ZERO;
         has_voted && self.votes(node, self.last_epoch()) == Ok(false)
     }
 
     /// A member stops because it has no vote in `epoch`.
     pub fn leaves(&mut self, now: Time, node: NodeId, epoch: Epoch) {
-        let found = self.may_leave(node, epoch);
-        self.check(now, found);
+        let result = self.check_removal(node, epoch);
+        self.check(now, result);
     }
 
     /// Whether a batch is chosen at `index`.
@@ -202,7 +202,7 @@ impl Ghost {
 
     /// The view of the latest durable acceptance of `node` at `index`.
     pub fn accepted_last(&self, node: NodeId, index: Index) -> Option<View> {
-        self.log.accepted(node, index, EVERY_VIEW).map(|(view, _)| view)
+        self.log.accepted(node, index, VIEW_MAX).map(|(view, _)| view)
     }
 
     /// Whether members have durable acceptances of at least three views at `index`, and `view` is not the last of them.
@@ -224,31 +224,31 @@ impl Ghost {
 
     /// Remembers the state of a member whose disk may go back to this moment, because it starts to lie or is copied.
     /// Everything durable is believed until that happens.
-    pub fn remember(&mut self, node: NodeId) {
-        self.remembered.retain(|(member, _)| member.node() != node);
-        self.remembered.push((self.members[usize::from(node.0)].clone(), self.log.clone()));
+    pub fn save_rollback_point(&mut self, node: NodeId) {
+        self.rollback_points.retain(|(member, _)| member.node() != node);
+        self.rollback_points.push((self.members[usize::from(node.0)].clone(), self.log.clone()));
     }
 
     /// Whether a member whose disk may go back has promised a view of its own since it was remembered.
-    pub fn has_stood(&self, node: NodeId) -> bool {
-        let before = self.remembered.iter().find(|(member, _)| member.node() == node);
-        before.is_some_and(|(before, _)| self.members[usize::from(node.0)].stood > before.stood)
+    pub fn has_campaigned(&self, node: NodeId) -> bool {
+        let before = self.rollback_points.iter().find(|(member, _)| member.node() == node);
+        before.is_some_and(|(before, _)| self.members[usize::from(node.0)].own_view_promised > before.own_view_promised)
     }
 
-    /// Ends the uncertainty: the disk of a member goes back to the remembered state, or it never will.
-    pub fn decide(&mut self, node: NodeId, goes_back: bool) {
-        let Some(slot) = self.remembered.iter().position(|(member, _)| member.node() == node) else { return };
-        let (member, log) = self.remembered.swap_remove(slot);
-        if goes_back {
+    /// Rolls a member back to its saved rollback point, or discards that point.
+    pub fn resolve_rollback(&mut self, node: NodeId, rolls_back: bool) {
+        let Some(slot) = self.rollback_points.iter().position(|(member, _)| member.node() == node) else { return };
+        let (member, log) = self.rollback_points.swap_remove(slot);
+        if rolls_back {
             self.log.forget(node, &log);
             self.member(node).forget(member);
         }
     }
 
-    /// An empty disk joins in place of the one of this member. What that one has said remains said.
+    /// An empty disk replaces this member's disk. Messages that the old disk has sent still count.
     pub fn joins(&mut self, node: NodeId) {
-        self.remembered.retain(|(member, _)| member.node() != node);
-        self.outcasts.remove(node);
+        self.rollback_points.retain(|(member, _)| member.node() != node);
+        self.rejected.remove(node);
         self.log.lose(node);
         let new = self.member(node).successor();
         *self.member(node) = new;
@@ -260,16 +260,16 @@ impl Ghost {
     }
 
     /// From now on a member runs on an old copy that its peers reject.
-    pub fn cast_out(&mut self, node: NodeId) {
-        self.outcasts.insert(node);
+    pub fn mark_rejected(&mut self, node: NodeId) {
+        self.rejected.insert(node);
     }
 
     /// All requests that took effect anywhere, in log order.
-    pub fn order(&self) -> Vec<Taken> {
-        let mut order: Vec<Taken> = self
+    pub fn order(&self) -> Vec<ExecutedRequest> {
+        let mut order: Vec<ExecutedRequest> = self
             .effects
             .iter()
-            .map(|(&(session, sequence), effect)| Taken {
+            .map(|(&(session, sequence), effect)| ExecutedRequest {
                 index: effect.index,
                 position: effect.position,
                 session,
@@ -282,44 +282,44 @@ impl Ghost {
 
     /// A sync that covers `fact` has succeeded, whether or not the node has been notified.
     pub fn durable(&mut self, now: Time, node: NodeId, fact: &Fact) {
-        if self.outcasts.contains(node) {
+        if self.rejected.contains(node) {
             return;
         }
         self.events += 1;
-        let found = match *fact {
+        let result = match *fact {
             Fact::Identity(ref identity) => {
-                let found = self.enters(node, identity);
+                let result = self.check_epoch_entry(node, identity);
                 self.member(node).identify(identity.promised, identity.incarnation);
-                found
+                result
             }
-            Fact::Accepted { view, index, digest } => self.accepted(node, view, index, digest),
+            Fact::Accepted { view, index, digest } => self.check_acceptance(node, view, index, digest),
             Fact::Committed { index, digest } => {
-                let found = self.chosen(node, "records", index, digest);
-                if found.is_ok() {
+                let result = self.check_chosen(node, "records", index, digest);
+                if result.is_ok() {
                     let at = self.events;
                     self.member(node).commit(index, digest, at);
                 }
-                found
+                result
             }
             Fact::CommitIndex { index } => {
                 let member = self.member(node);
                 member.recorded = member.recorded.max(index);
                 self.check_commit_index(node, "records", index)
             }
-            Fact::Snapshot(seal) => self.sealed(node, seal),
+            Fact::Snapshot(seal) => self.check_snapshot(node, seal),
             // Slot records only repeat what the bodies say, and notes about lost records do not prove an acceptance.
             Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
         };
-        self.check(now, found);
+        self.check(now, result);
     }
 
     /// A node was started and has read its disk. Called before its trace events.
     pub fn restarted(&mut self, now: Time, node: NodeId, recovered: &Recovered) {
-        if self.outcasts.contains(node) {
+        if self.rejected.contains(node) {
             return;
         }
         self.checks.count(Oracle::Recovery);
-        let reported = recovered.entries.iter().map(|entry| Statement {
+        let reported = recovered.entries.iter().map(|entry| ReportedEntry {
             index: entry.index,
             accepted: entry.accepted.as_ref().map(|(view, batch)| (*view, batch.digest())),
             committed: entry.committed,
@@ -327,71 +327,73 @@ impl Ghost {
             certain: entry.certain,
         });
         // A seal in the page cache only refers to blocks that were durable before it was written.
-        let found = match recovered.snapshot {
-            Some(seal) => self.is_state(node, "recovers", seal.index, seal.state_hash),
-            None => self.compacted(node, "recovers", recovered.base),
+        let result = match recovered.snapshot {
+            Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
+            None => self.check_snapshot_durable(node, "recovers", recovered.base),
         };
-        self.check(now, found);
+        self.check(now, result);
         let from = recovered.base.next();
-        let answer = Answer { from, to: Index(u64::MAX), below: EVERY_VIEW, until: u64::MAX, loss: recovered.loss };
-        let found = self.check_statements(node, answer, reported, "recovers");
-        self.check(now, found);
-        let found = self.check_commit_index(node, "recovers", recovered.commit_index);
-        self.check(now, found);
+        let scope = ReportScope { from, to: Index(u64::MAX), below: VIEW_MAX, until: u64::MAX, loss: recovered.loss };
+        let result = self.check_reported_entries(node, scope, reported, "recovers");
+        self.check(now, result);
+        let result = self.check_commit_index(node, "recovers", recovered.commit_index);
+        self.check(now, result);
     }
 
     /// A message leaves a node. Called once for a broadcast.
     pub fn sent(&mut self, now: Time, node: NodeId, to: NodeSet, message: &PeerMessage) {
-        if self.outcasts.contains(node) {
+        if self.rejected.contains(node) {
             return;
         }
         self.now = now;
-        let found = self.check_message(node, to, message);
-        self.check(now, found);
+        let result = self.check_message(node, to, message);
+        self.check(now, result);
     }
 
     /// A node receives a client's request.
-    pub fn asked(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
-        if self.outcasts.contains(node) {
+    pub fn received_request(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
+        if self.rejected.contains(node) {
             return;
         }
         self.events += 1;
         let (tag, mode) = match &request.body {
-            Body::Admin(Admin::ChangeMembers { change, .. }) => return self.log.epochs_mut().asked(change),
+            Body::Admin(Admin::ChangeMembers { change, .. }) => {
+                return self.log.epochs_mut().on_change_requested(change);
+            }
             Body::Read { mode, .. } => (request.tag, *mode),
             _ => return,
         };
         let accepted = if self.losses.is_incomplete(node) { Index::ZERO } else { self.member(node).accepted };
         let epoch = self.promised(node).epoch();
-        let asked = AskedRead { mode, at: self.events, executed: self.executed, epoch, accepted };
-        self.member(node).volatile.ask(connection, tag, asked);
+        let read = PendingRead { mode, at: self.events, executed: self.executed, epoch, accepted };
+        self.member(node).volatile.add_read(connection, tag, read);
     }
 
     /// A reply leaves a node.
     pub fn replied(&mut self, now: Time, node: NodeId, connection: ConnectionId, response: &ClientResponse) {
-        if self.outcasts.contains(node) {
+        if self.rejected.contains(node) {
             return;
         }
-        let found = self.check_reply(node, connection, response);
-        self.check(now, found);
+        let result = self.check_reply(node, connection, response);
+        self.check(now, result);
     }
 
     /// A node reports a trace event.
     pub fn note(&mut self, now: Time, node: NodeId, note: &Note) {
-        if self.outcasts.contains(node) {
+        if self.rejected.contains(node) {
             return;
         }
         self.now = now;
-        let found = self.check_note(now, node, note);
-        self.check(now, found);
+        let result = self.check_note(now, node, note);
+        self.check(now, result);
     }
 
-    fn member(&mut self, node: NodeId) -> &mut MemberFacts {
+    fn member(&mut self, node: NodeId) -> &mut MemberModel {
         &mut self.members[usize::from(node.0)]
     }
 
-    fn check(&mut self, time: Time, found: Result<(), Finding>) {
-        if let Err((oracle, text)) = found {
+    fn check(&mut self, time: Time, result: Result<(), Finding>) {
+        if let Err((oracle, text)) = result {
             self.violation.get_or_insert(Violation { oracle, time, text });
         }
     }

@@ -1,23 +1,23 @@
 //! Checks of the trace events that a node reports. They are claims to be checked, never evidence.
 
-use super::{Effect, Finding, Ghost, Outcome, Taken};
+use super::{Effect, ExecutedRequest, Finding, Ghost, Outcome};
 use crate::oracle::Oracle;
 use iosdb_core::{Incarnation, Index, NodeId, NodeSet, Note, Sequence, SessionId, Time, View};
 
 impl Ghost {
     pub(super) fn check_note(&mut self, now: Time, node: NodeId, note: &Note) -> Result<(), Finding> {
         match *note {
-            Note::Opened { incarnation, promised, loss, .. } => self.opened(node, promised, incarnation, loss),
-            Note::Candidate { view } => self.leads(node, view, "is a candidate for"),
+            Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
+            Note::Candidate { view } => self.check_leader(node, view, "is a candidate for"),
             Note::Leading { view, .. } => {
                 self.remember_confirmed(node)?;
                 self.member(node).volatile.led = Some(view);
-                self.leads(node, view, "leads")?;
-                self.phase1_quorum(node, view)
+                self.check_leader(node, view, "leads")?;
+                self.check_phase1_quorum(node, view)
             }
             Note::WindowOpened { view, commit_index } => {
-                self.leads(node, view, "opens the window of")?;
-                self.counts_from(view, commit_index);
+                self.check_leader(node, view, "opens the window of")?;
+                self.begin_stamping(view, commit_index);
                 self.check_commit_index(node, "WindowOpened", commit_index)
             }
             Note::Promised { view } => {
@@ -26,7 +26,7 @@ impl Ghost {
                 self.member(node).promise(view, at)
             }
             Note::Proposed { view, index, digest, .. } => {
-                self.leads(node, view, "proposes in")?;
+                self.check_leader(node, view, "proposes in")?;
                 self.checks.count(Oracle::Window);
                 self.checks.count(Oracle::Proposal);
                 self.checks.count(Oracle::Agreement);
@@ -37,43 +37,51 @@ impl Ghost {
                     voters.iter().filter(|node| may_accept(node, below)).collect()
                 })
             }
-            Note::Accepted { view, index, digest } => self.holds(node, "counts", view, index, digest),
-            Note::Chosen { index, digest, .. } => self.chosen(node, "counts as chosen", index, digest),
-            Note::Committed { index, digest, .. } => self.chosen(node, "commits", index, digest),
+            Note::Accepted { view, index, digest } => {
+                self.check_acceptance_durable(node, "counts", view, index, digest)
+            }
+            Note::Chosen { index, digest, .. } => self.check_chosen(node, "counts as chosen", index, digest),
+            Note::Committed { index, digest, .. } => self.check_chosen(node, "commits", index, digest),
             Note::Applied { index, digest, log_time, state_hash } => {
-                self.applied(now, node, index, Outcome { digest, log_time, state_hash })
+                self.check_applied(now, node, index, Outcome { digest, log_time, state_hash })
             }
             Note::Restored { index, state_hash } => {
-                self.is_state(node, "opens with", index, state_hash)?;
+                self.check_state_hash(node, "opens with", index, state_hash)?;
                 self.member(node).restore(index)
             }
             Note::Installed { index, state_hash } => {
-                self.compacted(node, "installs", index)?;
-                self.is_state(node, "installs", index, state_hash)?;
+                self.check_snapshot_durable(node, "installs", index)?;
+                self.check_state_hash(node, "installs", index, state_hash)?;
                 self.member(node).restore(index)
             }
-            Note::Whole => self.heals(node),
-            Note::SnapshotLost { index } => self.loses_snapshot(node, index),
+            Note::Whole => self.check_log_repaired(node),
+            Note::SnapshotLost { index } => self.on_snapshot_lost(node, index),
             Note::Expired { session } => self.stamps.expires(node, session),
-            Note::LeaseRead { .. } => self.leases(node),
-            Note::SnapshotTaken { index, .. } => self.compacted(node, "notes", index),
+            Note::LeaseRead { .. } => self.check_lease_read(node),
+            Note::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "notes", index),
             Note::Executed { index, position, session, sequence } => {
-                self.executed(node, Taken { index, position, session, sequence })
+                self.check_executed(node, ExecutedRequest { index, position, session, sequence })
             }
-            Note::Repeated { session, sequence } => self.repeated(node, session, sequence),
+            Note::Repeated { session, sequence } => self.check_duplicate(node, session, sequence),
             _ => Ok(()),
         }
     }
 
-    fn opened(&mut self, node: NodeId, promised: View, volatile: Incarnation, loss: bool) -> Result<(), Finding> {
+    fn check_opened(
+        &mut self,
+        node: NodeId,
+        promised: View,
+        incarnation: Incarnation,
+        loss: bool,
+    ) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         self.stamps.forget(node);
-        self.starts(node, loss);
+        self.on_start(node, loss);
         let at = self.events;
-        self.member(node).open(promised, volatile, at)
+        self.member(node).open(promised, incarnation, at)
     }
 
-    fn repeated(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), Finding> {
+    fn check_duplicate(&mut self, node: NodeId, session: SessionId, sequence: Sequence) -> Result<(), Finding> {
         self.checks.count(Oracle::Once);
         match self.effects.get(&(session, sequence)) {
             Some(_) => Ok(()),
@@ -84,21 +92,21 @@ impl Ghost {
         }
     }
 
-    fn applied(&mut self, now: Time, node: NodeId, index: Index, outcome: Outcome) -> Result<(), Finding> {
-        self.chosen(node, "executes", index, outcome.digest)?;
+    fn check_applied(&mut self, now: Time, node: NodeId, index: Index, outcome: Outcome) -> Result<(), Finding> {
+        self.check_chosen(node, "executes", index, outcome.digest)?;
         self.checks.count(Oracle::Application);
         self.member(node).apply(index)?;
         self.executed = self.executed.max(index);
         if self.log.execute(node, index, outcome)? {
-            self.log_time(now, node, index, outcome)?;
+            self.check_log_time(now, node, index, outcome)?;
         }
         self.stamps.forget(node);
         Ok(())
     }
 
-    fn executed(&mut self, node: NodeId, taken: Taken) -> Result<(), Finding> {
+    fn check_executed(&mut self, node: NodeId, request: ExecutedRequest) -> Result<(), Finding> {
         self.checks.count(Oracle::Once);
-        let Taken { index, position, session, sequence } = taken;
+        let ExecutedRequest { index, position, session, sequence } = request;
         self.member(node).execute(index, position)?;
         let effect = Effect { index, position, reply: None };
         let first = *self.effects.entry((session, sequence)).or_insert_with(|| {

@@ -17,7 +17,7 @@ enum Rule {
     /// At least this many members.
     AtLeast(usize),
     /// A total weight of at least the second value; weights are indexed by id.
-    Weighs(Vec<u64>, u64),
+    Weight(Vec<u64>, u64),
     /// All members of at least one column of the grid.
     Column { rows: u8, columns: u8 },
     /// All members of at least one row of the grid.
@@ -43,7 +43,7 @@ impl Quorums {
             }
             QuorumSpec::Weighted { weights, phase2, phase1 } => {
                 let weights: Vec<u64> = weights.iter().copied().map(u64::from).collect();
-                (Rule::Weighs(weights.clone(), (*phase2).into()), Rule::Weighs(weights, (*phase1).into()))
+                (Rule::Weight(weights.clone(), (*phase2).into()), Rule::Weight(weights, (*phase1).into()))
             }
             QuorumSpec::Grid { rows, columns, transposed } => {
                 let (rows, columns) = (*rows, *columns);
@@ -71,8 +71,8 @@ impl Rule {
         let at = |row: u8, column: u8, columns: u8| nodes.contains(NodeId(row * columns + column));
         match self {
             Rule::AtLeast(count) => nodes.len() >= *count,
-            Rule::Weighs(weights, least) => {
-                nodes.iter().map(|node| weights[usize::from(node.0)]).sum::<u64>() >= *least
+            Rule::Weight(weights, threshold) => {
+                nodes.iter().map(|node| weights[usize::from(node.0)]).sum::<u64>() >= *threshold
             }
             Rule::Column { rows, columns } => {
                 (0..*columns).any(|column| (0..*rows).all(|row| at(row, column, *columns)))
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn they_agree_with_the_core_on_every_set_of_up_to_six_members() {
+    fn quorums_match_the_core_for_up_to_six_members() {
         for n in 1..=6_u8 {
             let members: Vec<NodeId> = (0..n).map(NodeId).collect();
             let fixed = (1..=i64::from(n)).map(QuorumSpec::Fixed);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn they_agree_with_the_core_on_generated_configurations() {
+    fn quorums_match_the_core_for_generated_configurations() {
         for seed in 0..1000 {
             check(&generate(Profile::Swarm, seed).cluster.configuration().unwrap());
         }

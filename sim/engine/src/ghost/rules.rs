@@ -1,6 +1,6 @@
 //! The individual invariants. Each function counts its check and describes the contradiction that it finds.
 
-use super::{Finding, Ghost, epochs::Stretch};
+use super::{Finding, Ghost, epochs::EpochRange};
 use crate::oracle::Oracle;
 use iosdb_core::{
     Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Span, View,
@@ -9,49 +9,55 @@ use iosdb_core::{
 
 impl Ghost {
     /// An acceptance became durable.
-    pub(super) fn accepted(&mut self, node: NodeId, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
+    pub(super) fn check_acceptance(
+        &mut self,
+        node: NodeId,
+        view: View,
+        index: Index,
+        digest: Digest,
+    ) -> Result<(), Finding> {
         self.checks.count(Oracle::Agreement);
         self.checks.count(Oracle::Acceptance);
         self.checks.count(Oracle::Epoch);
         let is_new = self.log.accept(node, view, index, digest)?;
         let member = self.member(node);
         member.accepted = member.accepted.max(index);
-        let (vouched, entered) = (member.vouched, member.promised.epoch());
+        let (promise_sent, entered) = (member.promise_sent, member.promised.epoch());
         if view.epoch() > entered {
             return Err((
                 Oracle::Epoch,
                 format!("{node} accepts {index} in {view}, and has durably entered only epoch {entered}"),
             ));
         }
-        if is_new && view < vouched {
+        if is_new && view < promise_sent {
             return Err((
                 Oracle::Acceptance,
-                format!("{node} accepts {digest} at {index} in {view} after it has vouched for {vouched}"),
+                format!("{node} accepts {digest} at {index} in {view} after it has vouched for {promise_sent}"),
             ));
         }
         Ok(())
     }
 
     /// A promise leaves, or a message that relies on one.
-    pub(super) fn vouch(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
+    pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         if !self.votes(node, view.epoch())? {
             return Err((Oracle::Epoch, format!("{node} sends {what} of {view}, and its disk has no vote there")));
         }
-        self.member(node).vouch(view, what)
+        self.member(node).check_promise_durable(view, what)
     }
 
     /// Whether the disk of `node` votes in this epoch.
     pub(super) fn votes(&self, node: NodeId, epoch: Epoch) -> Result<bool, Finding> {
         let member = &self.members[usize::from(node.0)];
-        let Stretch { draft, disks, .. } = self.log.epochs().of(epoch)?;
+        let EpochRange { draft, disks, .. } = self.log.epochs().of(epoch)?;
         let Some(position) = draft.members.iter().position(|id| *id == node) else { return Ok(false) };
         Ok(disks.get(position).map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
     }
 
-    /// A member stops for good. A phase 2 quorum of `epoch` must hold everything before it, and its own disk must have
-    /// no vote there.
-    pub(super) fn may_leave(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
+    /// A member stops permanently. A phase 2 quorum of `epoch` must hold everything before it, and its own disk must
+    /// have no vote there.
+    pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
         self.checks.count(Oracle::Epoch);
         let first = self.log.epochs().of(epoch)?.first;
         if self.votes(node, epoch)? {
@@ -63,13 +69,13 @@ impl Ghost {
         Ok(())
     }
 
-    /// No disk that was removed gets a vote in `epoch`, because it may have stopped for good.
-    fn lists_no_removed_disk(&self, epoch: Epoch) -> Result<(), Finding> {
+    /// No disk that was removed gets a vote in `epoch`, because it may have stopped permanently.
+    fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
         let before = Epoch(epoch.0 - 1);
         for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
             let votes = |epoch| self.votes(node, epoch) == Ok(true);
-            let vouched = self.members[usize::from(node.0)].vouched;
-            if votes(epoch) && !votes(before) && vouched > View::ZERO && vouched.epoch() < before {
+            let promise_sent = self.members[usize::from(node.0)].promise_sent;
+            if votes(epoch) && !votes(before) && promise_sent > View::ZERO && promise_sent.epoch() < before {
                 return Err((
                     Oracle::Epoch,
                     format!("the disk of {node} was removed, and votes again in epoch {epoch}"),
@@ -81,37 +87,43 @@ impl Ghost {
 
     /// `node` relies on its own acceptance. It must be durable, or superseded by another durable record of the same
     /// batch, which is possible because that batch is chosen.
-    pub(super) fn holds(
+    pub(super) fn check_acceptance_durable(
         &mut self,
         node: NodeId,
-        does: &str,
+        action: &str,
         view: View,
         index: Index,
         digest: Digest,
     ) -> Result<(), Finding> {
         self.checks.count(Oracle::Durability);
         if self.log.accepted_by(node, view, index, digest)
-            || self.log.chosen(index) == Some(digest) && self.has(node, index, digest)
+            || self.log.chosen(index) == Some(digest) && self.holds_batch(node, index, digest)
         {
             return Ok(());
         }
-        Err((Oracle::Durability, format!("{node} {does} {digest} at {index} in {view}, which is not durable there")))
+        Err((Oracle::Durability, format!("{node} {action} {digest} at {index} in {view}, which is not durable there")))
     }
 
     /// Whether `node` holds this batch durably, in any view.
-    pub(super) fn has(&mut self, node: NodeId, index: Index, digest: Digest) -> bool {
+    pub(super) fn holds_batch(&mut self, node: NodeId, index: Index, digest: Digest) -> bool {
         self.log.holds(node, index, digest) || self.member(node).committed(index) == Some(digest)
     }
 
     /// `node` treats a batch as committed.
-    pub(super) fn chosen(&mut self, node: NodeId, does: &str, index: Index, digest: Digest) -> Result<(), Finding> {
+    pub(super) fn check_chosen(
+        &mut self,
+        node: NodeId,
+        action: &str,
+        index: Index,
+        digest: Digest,
+    ) -> Result<(), Finding> {
         self.checks.count(Oracle::Commit);
         match self.log.chosen(index) {
             Some(chosen) if chosen == digest => Ok(()),
             Some(chosen) => {
-                Err((Oracle::Commit, format!("{node} {does} {digest} at {index}; {chosen} is chosen there")))
+                Err((Oracle::Commit, format!("{node} {action} {digest} at {index}; {chosen} is chosen there")))
             }
-            None => Err((Oracle::Commit, format!("{node} {does} {digest} at {index}; nothing is chosen there"))),
+            None => Err((Oracle::Commit, format!("{node} {action} {digest} at {index}; nothing is chosen there"))),
         }
     }
 
@@ -130,10 +142,10 @@ impl Ghost {
     /// A snapshot became durable. It must cover a chosen prefix and hold the state that this prefix produces
     /// everywhere. All snapshots of an index must have the same bytes, because the state hash does not cover a pending
     /// configuration, and because one member may finish the transfer of another.
-    pub(super) fn sealed(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
+    pub(super) fn check_snapshot(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
         let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
-        self.is_state(node, "has a snapshot of", index, state_hash)?;
+        self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
         let first = *self.seals.entry(index).or_insert(seal);
         if first.length != seal.length || first.block == seal.block && first.checksum != seal.checksum {
             return Err((Oracle::Application, format!("{node} has a snapshot of {index} that differs from another")));
@@ -144,23 +156,31 @@ impl Ghost {
     }
 
     /// `node` has, or offers, this state at `index`.
-    pub(super) fn is_state(&mut self, node: NodeId, does: &str, index: Index, state_hash: u64) -> Result<(), Finding> {
+    pub(super) fn check_state_hash(
+        &mut self,
+        node: NodeId,
+        action: &str,
+        index: Index,
+        state_hash: u64,
+    ) -> Result<(), Finding> {
         self.checks.count(Oracle::Application);
         match self.log.outcome(index) {
             Some(outcome) if outcome.state_hash == state_hash => Ok(()),
             Some(outcome) => Err((
                 Oracle::Application,
                 format!(
-                    "{node} {does} state {state_hash:016x} at {index}; executed it gives {:016x}",
+                    "{node} {action} state {state_hash:016x} at {index}; executed it gives {:016x}",
                     outcome.state_hash
                 ),
             )),
-            None => Err((Oracle::Application, format!("{node} {does} a state at {index}, which nobody has executed"))),
+            None => {
+                Err((Oracle::Application, format!("{node} {action} a state at {index}, which nobody has executed")))
+            }
         }
     }
 
     /// `node` relies on a snapshot up to `index`, so a durable one must exist.
-    pub(super) fn compacted(&mut self, node: NodeId, does: &str, index: Index) -> Result<(), Finding> {
+    pub(super) fn check_snapshot_durable(&mut self, node: NodeId, action: &str, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Durability);
         let durable = self.member(node).snapshot;
         if index <= durable {
@@ -168,20 +188,20 @@ impl Ghost {
         }
         Err((
             Oracle::Durability,
-            format!("{node} {does} what is compacted up to {index}; its snapshot ends at {durable}"),
+            format!("{node} {action} what is compacted up to {index}; its snapshot ends at {durable}"),
         ))
     }
 
-    pub(super) fn owns(&mut self, node: NodeId, view: View, does: &str) -> Result<(), Finding> {
+    pub(super) fn check_view_owner(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
         self.checks.count(Oracle::Leadership);
         if view.node == node {
             return Ok(());
         }
-        Err((Oracle::Leadership, format!("{node} {does} {view}, a view of {}", view.node)))
+        Err((Oracle::Leadership, format!("{node} {action} {view}, a view of {}", view.node)))
     }
 
-    pub(super) fn leads(&mut self, node: NodeId, view: View, does: &str) -> Result<(), Finding> {
-        self.owns(node, view, does)?;
+    pub(super) fn check_leader(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
+        self.check_view_owner(node, view, action)?;
         let volatile = self.member(node).volatile.number;
         let first = *self.led.entry(view).or_insert(volatile);
         if first == volatile {
@@ -189,15 +209,15 @@ impl Ghost {
         }
         Err((
             Oracle::Leadership,
-            format!("{node} {does} {view} as incarnation {volatile}, after incarnation {first} led it"),
+            format!("{node} {action} {view} as incarnation {volatile}, after incarnation {first} led it"),
         ))
     }
 
     /// A leader needs the durable promises of a phase 1 quorum, which cover every index that it may propose.
-    pub(super) fn phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), Finding> {
+    pub(super) fn check_phase1_quorum(&mut self, node: NodeId, view: View) -> Result<(), Finding> {
         self.checks.count(Oracle::Leadership);
         let promised: NodeSet =
-            self.everyone.iter().filter(|id| self.members[usize::from(id.0)].pledged >= view).collect();
+            self.everyone.iter().filter(|id| self.members[usize::from(id.0)].promised_ever >= view).collect();
         if self.log.epochs().of(view.epoch())?.quorums.phase1(promised) {
             return Ok(());
         }
@@ -206,15 +226,15 @@ impl Ghost {
 
     /// An identity is durable. If it names a new epoch, the member must have everything before it, and know that as
     /// committed.
-    pub(super) fn enters(&mut self, node: NodeId, identity: &Identity) -> Result<(), Finding> {
+    pub(super) fn check_epoch_entry(&mut self, node: NodeId, identity: &Identity) -> Result<(), Finding> {
         let epoch = identity.promised.epoch();
         if epoch <= self.member(node).promised.epoch() {
             return Ok(());
         }
         self.checks.count(Oracle::Epoch);
-        let Stretch { first, draft, disks, .. } = self.log.epochs().of(epoch)?.clone();
+        let EpochRange { first, draft, disks, .. } = self.log.epochs().of(epoch)?.clone();
         let entered = identity.entered.as_deref().map(|Entered { first, draft, disks, .. }| (first, draft, disks));
-        self.lists_no_removed_disk(epoch)?;
+        self.check_no_removed_voter(epoch)?;
         if entered != Some((&first, &draft, &disks)) {
             return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} with another configuration")));
         }
@@ -226,7 +246,7 @@ impl Ghost {
             ));
         }
         for index in (snapshot.next().0..first.0).map(Index) {
-            if !self.log.chosen(index).is_some_and(|chosen| self.has(node, index, chosen)) {
+            if !self.log.chosen(index).is_some_and(|chosen| self.holds_batch(node, index, chosen)) {
                 return Err((Oracle::Epoch, format!("{node} enters epoch {epoch} at {first}, and lacks {index}")));
             }
         }
@@ -242,7 +262,7 @@ impl Ghost {
         Err((Oracle::Promise, format!("{node} speaks as incarnation {incarnation}; durable is {durable}")))
     }
 
-    pub(super) fn bounded(&mut self, node: NodeId, name: &str, length: usize, limit: usize) -> Result<(), Finding> {
+    pub(super) fn check_bound(&mut self, node: NodeId, name: &str, length: usize, limit: usize) -> Result<(), Finding> {
         self.checks.count(Oracle::Bounds);
         if length <= limit {
             return Ok(());
@@ -252,14 +272,14 @@ impl Ghost {
 
     /// A leader relies on its lease for a read that has just arrived. No other leader may have been elected by now. A
     /// phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock error.
-    pub(super) fn leases(&mut self, node: NodeId) -> Result<(), Finding> {
+    pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
         let view = self.members[usize::from(node.0)].volatile.led.ok_or_else(no_lease)?;
-        let stretch = self.log.epochs().of(view.epoch())?;
-        let (lease, quorums) = (stretch.lease().ok_or_else(no_lease)?, &stretch.quorums);
-        // Once this epoch is committed, the next one may be at work. The lease does not bind its voters.
-        if stretch.last.is_some_and(|last| self.members[usize::from(node.0)].volatile.applied >= last) {
+        let epoch_range = self.log.epochs().of(view.epoch())?;
+        let (lease, quorums) = (epoch_range.lease().ok_or_else(no_lease)?, &epoch_range.quorums);
+        // Once this epoch is committed, the next one may be active. The lease does not bind its voters.
+        if epoch_range.last.is_some_and(|last| self.members[usize::from(node.0)].volatile.applied >= last) {
             return Err((
                 Oracle::Read,
                 format!("{node} relies on a lease of {view}, and has executed all of that epoch"),
@@ -268,22 +288,22 @@ impl Ghost {
         let at = self.events;
         self.members[usize::from(node.0)].volatile.leased = Some(at);
         // A member that has entered a later epoch knows that this one is over. Then the read waits for its last index,
-        // and is confirmed anew.
-        let lost = |id: &NodeId| {
+        // and is confirmed again.
+        let promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()
         };
-        let lost: NodeSet = self.everyone.iter().filter(lost).collect();
-        if quorums.phase1(lost) {
+        let promised_higher: NodeSet = self.everyone.iter().filter(promised_higher).collect();
+        if quorums.phase1(promised_higher) {
             return Err((
                 Oracle::Read,
-                format!("{node} relies on a lease of {view}; {lost} have promised higher views"),
+                format!("{node} relies on a lease of {view}; {promised_higher} have promised higher views"),
             ));
         }
-        let least = least(lease);
+        let duration = min_lease_duration(lease);
         let bound = |id: &NodeId| {
             let granted = self.granted.get(&(*id, node));
-            *id == node || granted.is_some_and(|(of, at)| *of == view && self.now.since(*at) <= least)
+            *id == node || granted.is_some_and(|(of, at)| *of == view && self.now.since(*at) <= duration)
         };
         let bound: NodeSet = self.everyone.iter().filter(bound).collect();
         if quorums.phase2(bound) {
@@ -292,7 +312,8 @@ impl Ghost {
         Err((
             Oracle::Read,
             format!(
-                "{node} relies on a lease of {view}; only {bound} are sure to be bound, for {least} from a heartbeat on"
+                "{node} relies on a lease of {view}; only {bound} are sure to be bound, \
+                 for {duration} from a heartbeat on"
             ),
         ))
     }
@@ -300,7 +321,7 @@ impl Ghost {
 
 /// The minimum real time for which a follower is bound by a lease that it granted: its clock may be as fast as the
 /// lease allows.
-fn least(lease: Lease) -> Span {
+fn min_lease_duration(lease: Lease) -> Span {
     let real = u128::from(lease.duration.0) * 1_000_000 / (1_000_000 + u128::from(lease.clock_error_ppm));
     Span(real as u64)
 }

@@ -16,13 +16,13 @@ const STAMP_SLACK_NANOS: u64 = 1_000_000;
 pub(super) struct Stamps {
     /// Log time after the highest index executed anywhere.
     log_time: Time,
-    /// The batch at which log time was furthest behind real time. From it to any later batch, log time may not advance
+    /// The batch at which log time lagged most behind real time. From it to any later batch, log time may not advance
     /// by more than the real time that passed.
-    latest: Option<Moment>,
+    baseline: Option<TimeSample>,
     /// For each view: index and time of the latest stamp, initially those at which the leader took over.
-    given: BTreeMap<View, (Index, Time)>,
+    last_stamp: BTreeMap<View, (Index, Time)>,
     /// The index of the latest request of each session.
-    signs: BTreeMap<SessionId, Index>,
+    last_activity: BTreeMap<SessionId, Index>,
     /// Sessions that expired in the batch that a member is currently executing.
     expired: Vec<(NodeId, SessionId)>,
     /// The index at which a restored cluster has started, and the number that session ids have for it.
@@ -31,13 +31,13 @@ pub(super) struct Stamps {
 
 /// The real time at which a batch was proposed, and log time after its execution.
 #[derive(Clone, Copy, Debug)]
-struct Moment {
+struct TimeSample {
     real: Time,
     log: Time,
 }
 
-impl Moment {
-    fn is_further_behind(&self, other: &Moment) -> bool {
+impl TimeSample {
+    fn is_further_behind(&self, other: &TimeSample) -> bool {
         u128::from(self.log.0) + u128::from(other.real.0) < u128::from(other.log.0) + u128::from(self.real.0)
     }
 }
@@ -50,7 +50,7 @@ impl Stamps {
 
     /// A request of `session` takes effect for the first time anywhere.
     pub(super) fn note_activity(&mut self, session: SessionId, index: Index) {
-        let last = self.signs.entry(session).or_insert(index);
+        let last = self.last_activity.entry(session).or_insert(index);
         *last = index.max(*last);
     }
 
@@ -68,29 +68,29 @@ impl Stamps {
 
 impl Ghost {
     /// A leader has executed everything up to `commit_index` and issues stamps from now on.
-    pub(super) fn counts_from(&mut self, view: View, commit_index: Index) {
+    pub(super) fn begin_stamping(&mut self, view: View, commit_index: Index) {
         let found = if commit_index == Index::ZERO {
             Some(Time::ZERO)
         } else {
             self.log.outcome(commit_index).map(|it| it.log_time)
         };
         if let Some(found) = found {
-            self.stamps.given.insert(view, (commit_index, found));
+            self.stamps.last_stamp.insert(view, (commit_index, found));
         }
     }
 
     /// A batch is sent for the first time in `view`. Its stamp must follow the previous one by at most one step for
     /// each index.
-    pub(super) fn stamped(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
-        let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.given.get_mut(&view)) else { return Ok(()) };
+    pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
+        let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.last_stamp.get_mut(&view)) else { return Ok(()) };
         let (stamp, (at, before)) = (stamp.time, *last);
         if index <= at {
             return Ok(());
         }
         *last = (index, stamp);
         self.checks.count(Oracle::LogTime);
-        let most = before + STAMP_STEP_MAX.times(index.0 - at.0);
-        if (before..=most).contains(&stamp) {
+        let limit = before + STAMP_STEP_MAX.times(index.0 - at.0);
+        if (before..=limit).contains(&stamp) {
             return Ok(());
         }
         Err((
@@ -103,7 +103,13 @@ impl Ghost {
     }
 
     /// Checks log time after the first execution of an index.
-    pub(super) fn log_time(&mut self, now: Time, node: NodeId, index: Index, outcome: Outcome) -> Result<(), Finding> {
+    pub(super) fn check_log_time(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        index: Index,
+        outcome: Outcome,
+    ) -> Result<(), Finding> {
         self.checks.count(Oracle::LogTime);
         let Outcome { digest, log_time, .. } = outcome;
         let before = self.stamps.log_time;
@@ -118,48 +124,48 @@ impl Ghost {
             // No-ops and changes of the configuration carry no log time, so sessions neither start nor expire in them.
             return Ok(());
         }
-        let here = Moment { real: self.log.proposed_at(index, digest).unwrap_or(now), log: log_time };
-        let latest = *self.stamps.latest.get_or_insert(here);
-        let (real, log) = (here.real.since(latest.real), log_time.since(latest.log));
+        let sample = TimeSample { real: self.log.proposed_at(index, digest).unwrap_or(now), log: log_time };
+        let baseline = *self.stamps.baseline.get_or_insert(sample);
+        let (real, log) = (sample.real.since(baseline.real), log_time.since(baseline.log));
         // If the stamp did not count, log time equals that of the previous batch.
-        if log_time > before && log > self.at_most(real) {
-            let clocks = self.clocks();
+        if log_time > before && log > self.max_clock_advance(real) {
+            let clocks = self.describe_clocks();
             return Err((Oracle::LogTime, format!("{node} at {index}: {log} of log time in {real}, with {clocks}")));
         }
-        if here.is_further_behind(&latest) {
-            self.stamps.latest = Some(here);
+        if sample.is_further_behind(&baseline) {
+            self.stamps.baseline = Some(sample);
         }
-        self.expiries(node, &here, self.log.epochs().deciding(index).draft.session_ttl)
+        self.check_expirations(node, &sample, self.log.epochs().range_at_index(index).draft.session_ttl)
     }
 
     /// The maximum progress of any clock of the cluster in this much real time.
-    fn at_most(&self, real: Span) -> Span {
+    fn max_clock_advance(&self, real: Span) -> Span {
         let drift = u128::from(real.0) * u128::from(self.rate_ppm) / 1_000_000;
-        let most = u128::from(real.0) + drift + u128::from(self.jumped.0) + u128::from(STAMP_SLACK_NANOS);
-        Span(u64::try_from(most).unwrap_or(u64::MAX))
+        let limit = u128::from(real.0) + drift + u128::from(self.jumped.0) + u128::from(STAMP_SLACK_NANOS);
+        Span(u64::try_from(limit).unwrap_or(u64::MAX))
     }
 
-    fn clocks(&self) -> String {
-        let leaps = if self.jumped > Span::ZERO { format!(" that leapt by {}", self.jumped) } else { String::new() };
-        format!("clocks at most {} ppm fast{leaps}", self.rate_ppm)
+    fn describe_clocks(&self) -> String {
+        let jumps = if self.jumped > Span::ZERO { format!(" that leapt by {}", self.jumped) } else { String::new() };
+        format!("clocks at most {} ppm fast{jumps}", self.rate_ppm)
     }
 
-    /// Checks the sessions that `node` expired in the batch `here`, at its first execution. Each must have sent no
-    /// request for its full lifetime, both in log time and in real time. Other signs of life only extend the lifetime.
-    fn expiries(&mut self, node: NodeId, here: &Moment, ttl: Span) -> Result<(), Finding> {
+    /// Checks the sessions that `node` expired in the batch `sample`, at its first execution. Each must have sent no
+    /// request for its full lifetime, both in log time and in real time. Other activity only extend the lifetime.
+    fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(on, _)| *on == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
-            let last = self.stamps.signs.get(&session).copied().unwrap_or(self.stamps.registered(session));
+            let last = self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registered(session));
             let Some(outcome) = self.log.outcome(last) else { continue };
             let proposed = self.log.proposed_at(last, outcome.digest).unwrap_or(Time::ZERO);
-            let (silent, real) = (here.log.since(outcome.log_time), here.real.since(proposed));
-            if silent < ttl || self.at_most(real) < ttl {
-                let clocks = self.clocks();
+            let (idle, real) = (sample.log.since(outcome.log_time), sample.real.since(proposed));
+            if idle < ttl || self.max_clock_advance(real) < ttl {
+                let clocks = self.describe_clocks();
                 return Err((
                     Oracle::LogTime,
                     format!(
-                        "{session} expires on {node} after {silent} of silence since {last}, {real} in truth, with \
+                        "{session} expires on {node} after {idle} of silence since {last}, {real} in truth, with \
                          {clocks}; its lifetime is {ttl}"
                     ),
                 ));

@@ -4,7 +4,7 @@ use super::{
     Scenario, check,
     fields::Value,
     parse::{Words, node, span, unknown},
-    plan::End,
+    plan::Endpoint,
 };
 use iosdb_core::{Index, NodeId, Span};
 use std::fmt;
@@ -29,7 +29,7 @@ pub(crate) trait Argument {
     }
 
     /// The duration of the fault, if this argument sets it.
-    fn lasting(&self) -> Option<Lasting> {
+    fn lasting(&self) -> Option<FaultDuration> {
         None
     }
 }
@@ -202,13 +202,13 @@ impl<T: Keyword> Argument for T {
 }
 
 /// `a>b ...`: pairs of sender and receiver.
-impl Argument for Vec<(End, End)> {
+impl Argument for Vec<(Endpoint, Endpoint)> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let mut links = Vec::new();
         while links.is_empty() || rest.peek().is_some_and(|word| !word.contains('=')) {
             let link = rest.next("a link, such as n0>n1")?;
             let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>n1"))?;
-            links.push((End::parse(from)?, End::parse(to)?));
+            links.push((Endpoint::parse(from)?, Endpoint::parse(to)?));
         }
         Ok(links)
     }
@@ -231,7 +231,7 @@ impl Argument for Vec<(End, End)> {
 /// lasts until the opposite action, or until the liveness phase heals the node. Without `gap` the pauses are as long as
 /// the fault.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Lasting {
+pub struct FaultDuration {
     pub time: Option<Span>,
     pub flap: Option<Flap>,
 }
@@ -245,13 +245,13 @@ pub struct Flap {
     pub gap: Span,
 }
 
-impl From<Option<Span>> for Lasting {
+impl From<Option<Span>> for FaultDuration {
     fn from(time: Option<Span>) -> Self {
         Self { time, flap: None }
     }
 }
 
-impl Argument for Lasting {
+impl Argument for FaultDuration {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let (mut time, mut times, mut gap) = (None, None, None);
         while let Some((key, value)) = rest.pair() {
@@ -285,12 +285,12 @@ impl Argument for Lasting {
         check::require(hold > Span::ZERO && gap > Span::ZERO, || "a repeated fault needs for and gap above zero".into())
     }
 
-    fn lasting(&self) -> Option<Lasting> {
+    fn lasting(&self) -> Option<FaultDuration> {
         Some(*self)
     }
 }
 
-/// `[for=TIME]`: the time until a member that the fault stops is started again. The fault sees to that itself.
+/// `[for=TIME]`: the time until a member that the fault stops is started again. The fault schedules the restart itself.
 impl Argument for Option<Span> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         match rest.pair() {

@@ -1,12 +1,12 @@
 //! Validation of scenarios: everything that is named exists, and every number is within its bounds.
 
 use super::{
-    CLIENTS_MAX, Cluster, Condition, End, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, Operation,
-    Override, QUEUE_MAX, Scenario, Trigger, Who,
+    CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
+    Operation, Override, QUEUE_MAX, Scenario, Trigger,
 };
 use iosdb_core::{Configuration, ConfigurationDraft, NodeId, NodeSet, Span, Time, message::ReadMode};
 
-/// The location of a problem.
+/// The location of a validation error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Location {
     /// The directive with this name.
@@ -25,7 +25,7 @@ pub const OPERATIONS_MAX: u32 = 1_000_000;
 pub const KEYS_MAX: u32 = 1 << 16;
 /// The maximum number of times that a fault may recur.
 pub const FLAPS_MAX: u32 = 1000;
-/// The limits that a resource may have, in bytes per second.
+/// The valid range of a rate limit, in bytes per second.
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
 /// The largest rate error of a clock, in parts per million.
 pub const SKEW_MAX: i32 = 100_000;
@@ -58,29 +58,29 @@ impl Cluster {
     }
 }
 
-/// The first problem of a scenario, if there is one.
-pub fn problem(scenario: &Scenario) -> Option<(Location, String)> {
+/// The first validation error of a scenario, if any.
+pub fn first_error(scenario: &Scenario) -> Option<(Location, String)> {
     directives(scenario)
-        .map_err(|(name, problem)| (Location::Directive(name), problem))
+        .map_err(|(name, message)| (Location::Directive(name), message))
         .and_then(|()| {
             scenario.plan.iter().enumerate().try_for_each(|(position, line)| {
-                plan_line(scenario, line).map_err(|problem| (Location::Plan(position), problem))
+                plan_line(scenario, line).map_err(|message| (Location::Plan(position), message))
             })
         })
         .and_then(|()| {
-            scenario.overrides.iter().enumerate().try_for_each(|(position, over)| {
-                override_line(scenario, over).map_err(|problem| (Location::Override(position), problem))
+            scenario.overrides.iter().enumerate().try_for_each(|(position, entry)| {
+                override_line(scenario, entry).map_err(|message| (Location::Override(position), message))
             })
         })
         .err()
 }
 
-pub(crate) fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(problem()) }
+pub(crate) fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message()) }
 }
 
 fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
-    let at = |name| move |problem| (name, problem);
+    let at = |name| move |message| (name, message);
     cluster(&scenario.cluster).map_err(at("cluster"))?;
     links(&scenario.network).map_err(at("network"))?;
     links(&scenario.client_network).map_err(at("client-network"))?;
@@ -137,7 +137,7 @@ pub(crate) fn rate(rate: u64) -> Result<(), String> {
     require(rate == 0 || RATES.contains(&rate), || format!("{rate} bytes per second are not within {RATES:?}"))
 }
 
-fn million(name: &str, chance: u32) -> Result<(), String> {
+fn per_million(name: &str, chance: u32) -> Result<(), String> {
     require(chance <= 1_000_000, || format!("{name}={chance} is above a million, and means per million"))
 }
 
@@ -149,11 +149,11 @@ fn range(name: &str, (low, high): (Span, Span)) -> Result<(), String> {
 fn links(links: &Links) -> Result<(), String> {
     range("delay", links.delay)?;
     range("late_by", links.late_by)?;
-    million("drop", links.drop)?;
-    million("duplicate", links.duplicate)?;
-    million("reorder", links.reorder)?;
-    million("late", links.late)?;
-    million("damage", links.damage)?;
+    per_million("drop", links.drop)?;
+    per_million("duplicate", links.duplicate)?;
+    per_million("reorder", links.reorder)?;
+    per_million("late", links.late)?;
+    per_million("damage", links.damage)?;
     rate(links.bandwidth)?;
     require((1..=QUEUE_MAX).contains(&links.queue), || format!("queue={} is not within 1 to {QUEUE_MAX}", links.queue))
 }
@@ -168,9 +168,9 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
     let disk = &scenario.disk;
     range("latency", disk.latency)?;
     range("slow_by", disk.slow_by)?;
-    million("lost", disk.lost)?;
-    million("torn", disk.torn)?;
-    million("slow", disk.slow)?;
+    per_million("lost", disk.lost)?;
+    per_million("torn", disk.torn)?;
+    per_million("slow", disk.slow)?;
     rate(disk.throughput)?;
     require(!disk.beyond || scenario.liveness == Liveness::Off, || {
         "disk damage beyond what the protocol survives needs \"liveness off\"".into()
@@ -247,7 +247,7 @@ fn plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
 }
 
 fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
-    if let Who::Node(node) = trigger.who {
+    if let NodeSelector::Node(node) = trigger.who {
         member(scenario, node)?;
     }
     if let Some(peer) = trigger.peer {
@@ -276,8 +276,8 @@ pub(crate) fn verbs(operation: &Operation) -> Result<(), String> {
     })
 }
 
-fn override_line(scenario: &Scenario, over: &Override) -> Result<(), String> {
-    match over {
+fn override_line(scenario: &Scenario, entry: &Override) -> Result<(), String> {
+    match entry {
         Override::Message { from, to, nth, effect, .. } => {
             link(scenario, *from, *to)?;
             require(*nth != Some(0), || "nth is counted from 1".into())?;
@@ -294,21 +294,21 @@ fn override_line(scenario: &Scenario, over: &Override) -> Result<(), String> {
     }
 }
 
-pub(crate) fn link(scenario: &Scenario, from: Option<End>, to: Option<End>) -> Result<(), String> {
+pub(crate) fn link(scenario: &Scenario, from: Option<Endpoint>, to: Option<Endpoint>) -> Result<(), String> {
     from.map_or(Ok(()), |end| existing(scenario, end))?;
     to.map_or(Ok(()), |end| existing(scenario, end))?;
     if let (Some(from), Some(to)) = (from, to) {
         require(from != to, || format!("{from} has no link to itself"))?;
-        let clients = matches!((from, to), (End::Client(_), End::Client(_)));
+        let clients = matches!((from, to), (Endpoint::Client(_), Endpoint::Client(_)));
         require(!clients, || format!("clients have no links to each other, so there is no {from}>{to}"))?;
     }
     Ok(())
 }
 
-pub(crate) fn existing(scenario: &Scenario, end: End) -> Result<(), String> {
+pub(crate) fn existing(scenario: &Scenario, end: Endpoint) -> Result<(), String> {
     match end {
-        End::Node(node) => member(scenario, node),
-        End::Client(name) => client(scenario, name),
+        Endpoint::Node(node) => member(scenario, node),
+        Endpoint::Client(name) => client(scenario, name),
     }
 }
 

@@ -94,7 +94,7 @@ impl MessageKind {
     ];
 }
 
-/// Former names of messages and events, with the present ones. Committed scenarios use them, so they stay valid.
+/// Former names of messages and events, with the current ones. Committed scenarios use them, so they stay valid.
 const FORMER_NAMES: [(&str, &str); 7] = [
     ("Canvass", "PreVote"),
     ("CanvassReply", "PreVoteReply"),
@@ -105,9 +105,9 @@ const FORMER_NAMES: [(&str, &str); 7] = [
     ("passes-barrier", "confirms-quorum-read"),
 ];
 
-/// The present name of a message or event.
-pub fn present_name(name: &str) -> &str {
-    FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, present)| present)
+/// The current name of a message or event.
+pub fn current_name(name: &str) -> &str {
+    FORMER_NAMES.iter().find(|(former, _)| *former == name).map_or(name, |(_, current)| current)
 }
 
 /// The fields of a message that triggers, overrides and keyed choices use.
@@ -341,7 +341,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_event_has_a_place_of_its_own_below_128() {
+    fn event_numbers_are_unique_and_below_128() {
         let kinds = MessageKind::NAMES.iter().map(|(kind, _)| *kind);
         let of_messages = kinds.flat_map(|kind| [EventKind::Sends(kind), EventKind::Receives(kind)]);
         let events: Vec<_> = EventKind::NAMES.iter().map(|(event, _)| *event).chain(of_messages).collect();

@@ -1,7 +1,7 @@
 //! Parses client operations and overrides.
 
 use super::{
-    Delivery, End, Operation, Override, SyncEffect, Verb,
+    Delivery, Endpoint, Operation, Override, SyncEffect, Verb,
     fields::Value,
     parse::{Words, kind, node, span, unknown, view},
 };
@@ -32,7 +32,7 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
     }
     let link = rest.next("a link, such as n0>any")?;
     let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>any"))?;
-    let either = |name| if name == "any" { Ok(None) } else { End::parse(name).map(Some) };
+    let either = |name| if name == "any" { Ok(None) } else { Endpoint::parse(name).map(Some) };
     let (from, to) = (either(from)?, either(to)?);
     let message = rest.next("a kind of message, or any")?;
     let kind = if message == "any" { None } else { Some(kind(message)?) };

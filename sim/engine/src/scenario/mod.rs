@@ -37,17 +37,19 @@ pub mod plan;
 mod print;
 pub mod words;
 
-pub use argument::{ClientId, Flap, Lasting, Target};
+pub use argument::{ClientId, FaultDuration, Flap, Target};
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
 pub use operation::{ClaimKind, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
-pub use plan::{Condition, Delivery, End, Line, Override, SyncEffect, Trigger, Who};
+pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
 
 use crate::oracle::Oracle;
-use iosdb_core::{HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span, Thrifty};
+use iosdb_core::{
+    DEFAULT_HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span, Thrifty,
+};
 
 /// The version of the text format, stated in its first line.
 pub const FORMAT: u32 = 1;
@@ -56,7 +58,7 @@ pub const FORMAT: u32 = 1;
 pub const NODES_MAX: u8 = MEMBERS_MAX as u8;
 pub const CLIENTS_MAX: u8 = 16;
 
-/// The maximum number of messages under way on one link.
+/// The maximum number of messages in flight on one link.
 pub const QUEUE_MAX: u32 = 4096;
 
 /// The complete description of a run.
@@ -106,7 +108,8 @@ pub enum Expect {
 pub struct Cluster {
     /// The number of machines, 1 to [`NODES_MAX`].
     pub nodes: u8,
-    /// The last so many of them do not bootstrap the cluster. They have no disk until they join.
+    /// The number of spare machines. They have the highest ids, do not bootstrap the cluster, and have no disk until
+    /// they join.
     pub spares: u8,
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.
@@ -117,13 +120,13 @@ pub struct Cluster {
     pub implicit_commit: bool,
     /// Set if leaders may answer reads under a lease; includes the assumed clock error.
     pub lease: Option<Lease>,
-    /// The silence, in log time, after which a session expires.
+    /// The idle time, in log time, after which a session expires.
     pub session_ttl: Span,
     pub history_bytes: u64,
-    /// Whether the members begin with the state of a backup.
+    /// Whether the cluster is restored from a backup.
     pub restored: bool,
-    /// Whether members are upgraded one by one: at each start a member runs the newest program or an older one, as long
-    /// as its data directory permits that.
+    /// Whether the run includes a rolling upgrade: at each start a member runs the newest version or an older one, as
+    /// far as its data directory permits.
     pub upgrades: bool,
     /// The local settings of every member.
     pub options: Options,
@@ -132,9 +135,9 @@ pub struct Cluster {
     /// The maximum number of members that each client initially knows; it learns the others from them. If a client does
     /// not know all members, it knows members of the core, because others may be down for ever.
     pub known_members: u8,
-    /// How long a client waits for an answer before it retries with another member.
+    /// The timeout of one attempt. After it, the client retries with another member.
     pub client_retry: Span,
-    /// How long a client tries before it ends an operation as not done or unknown.
+    /// The deadline of an operation. After it, the client ends the operation as not done or unknown.
     pub client_deadline: Span,
     /// The number of failed attempts after which a client suggests a view change; 0 for never.
     pub before_force: u32,
@@ -150,7 +153,7 @@ impl Default for Cluster {
             implicit_commit: false,
             lease: None,
             session_ttl: Span::secs(60),
-            history_bytes: HISTORY_BYTES,
+            history_bytes: DEFAULT_HISTORY_BYTES,
             spares: 0,
             restored: false,
             upgrades: false,
@@ -190,18 +193,18 @@ pub struct Links {
     pub delay: (Span, Span),
     /// Probability that a message is lost.
     pub drop: u32,
-    /// Probability that it is delivered twice, with independent delays.
+    /// Probability that a message is delivered twice, with independent delays.
     pub duplicate: u32,
-    /// Probability that it is overtaken: delayed by up to ten times `delay` more, while later messages on the link
-    /// continue.
+    /// Probability that a message is overtaken: delayed by up to ten times `delay` more, while later messages on the
+    /// link continue.
     pub reorder: u32,
-    /// Probability that it is delivered a second time after `late_by`.
+    /// Probability that a message is delivered a second time after `late_by`.
     pub late: u32,
     /// Minimum and maximum delay of late copies.
     pub late_by: (Span, Span),
-    /// Probability that its bytes change on the way, so that the receiver closes the connection.
+    /// Probability that a message is corrupted in transit, so that the receiver closes the connection.
     pub damage: u32,
-    /// The maximum number of messages under way on one link, 1 to [`QUEUE_MAX`]. Further ones are lost, as if the
+    /// The maximum number of messages in flight on one link, 1 to [`QUEUE_MAX`]. Further ones are lost, as if the
     /// sender's buffer were full. Applies only in the safety phase.
     pub queue: u32,
     /// Bytes per second in each direction of each link; 0 for no limit.
@@ -238,14 +241,14 @@ pub struct Disk {
     pub latency: (Span, Span),
     /// Probability that a power loss loses an unsynced write.
     pub lost: u32,
-    /// Probability that it tears an unsynced write that it does not lose.
+    /// Probability that a power loss tears an unsynced write that is not lost.
     pub torn: u32,
     /// Probability that an operation takes `slow_by` longer.
     pub slow: u32,
     /// Minimum and maximum additional duration of slow operations.
     pub slow_by: (Span, Span),
-    /// Allows more damage than the protocol promises to survive: any detectable damage on any member. Then nothing has
-    /// to finish, but nothing false may be served either.
+    /// Allows more damage than the protocol promises to survive: any detectable damage on any member. Liveness is then
+    /// not required, but safety still is.
     pub beyond: bool,
     /// Bytes per second, for all files together; 0 for no limit.
     pub throughput: u64,
@@ -284,8 +287,8 @@ impl Processor {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Liveness {
     Off,
-    /// The core heals: its nodes restart and resume, links among them and with clients work, and disks and clocks
-    /// behave. Everything else stays as it is for ever. The core must repair itself without client traffic. Then all
+    /// The core heals: its nodes restart and resume, links among them and with clients work, and disks and clocks work
+    /// normally. All other faults are permanent. The core must repair itself without client traffic. Then all
     /// operations that clients have begun must finish. The bound applies to each of the two.
     Core {
         /// The core's nodes. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.

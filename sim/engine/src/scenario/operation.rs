@@ -99,7 +99,7 @@ impl Verb {
         })
     }
 
-    /// The form in which the checker knows it.
+    /// Converts the verb for the linearizability checker.
     pub(crate) fn to_history(&self) -> history::Verb {
         let data = |bytes: &Vec<u8>| history::Data::from(bytes.as_slice());
         match self {
@@ -164,18 +164,18 @@ pub struct Workload {
     pub in_flight: u8,
     /// The number of watches that each client holds.
     pub watches: u8,
-    /// The number of clients that take turns with a claim.
+    /// The number of clients that compete for a claim.
     pub lockers: u8,
     pub claim: ClaimKind,
     /// The number of clients that observe the holder, if there are lockers.
     pub observers: u8,
-    /// Whether recipes meet faults of their own: wrong clocks, early timeouts, refused values and compacted watches.
+    /// Whether recipes get their own faults: clock errors, early timeouts, refused values and compacted watches.
     pub claim_faults: bool,
-    /// Unless it is zero, the first holder of the lock keeps it for the whole run, on a lease with this time to live.
+    /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
     pub lease: Span,
     /// Whether holders of the lock write with their fencing tokens.
     pub tokens: bool,
-    /// The number of clients that move money between accounts.
+    /// The number of clients that transfer money between accounts.
     pub bank_clients: u8,
 }
 

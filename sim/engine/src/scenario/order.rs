@@ -6,7 +6,7 @@
 
 use super::{
     parse::{Words, node, span, unknown},
-    plan::End,
+    plan::Endpoint,
 };
 use iosdb_core::{NodeId, Span};
 use std::fmt;
@@ -83,11 +83,11 @@ pub(super) fn read(rest: &mut Words<'_>) -> Result<Order, String> {
 
 impl Order {
     /// The link and the time span in the directive, for validation.
-    pub(super) fn named(self) -> (Option<(End, End)>, Span) {
+    pub(super) fn named(self) -> (Option<(Endpoint, Endpoint)>, Span) {
         match self {
             Order::Independent => (None, Span::ZERO),
             Order::Priorities { step, .. } => (None, step),
-            Order::SlowLink { from, to, by } => (Some((End::Node(from), End::Node(to))), by),
+            Order::SlowLink { from, to, by } => (Some((Endpoint::Node(from), Endpoint::Node(to))), by),
         }
     }
     /// The maximum additional delay of a message.

@@ -2,15 +2,15 @@
 //! has passed [`super::check`].
 
 use super::{
-    Condition, Expect, FORMAT, Line, Liveness, Scenario, Trigger, Who,
+    Condition, Expect, FORMAT, Line, Liveness, NodeSelector, Scenario, Trigger,
     check::{self, Location},
-    event::{EventKind, MessageKind, present_name},
+    event::{EventKind, MessageKind, current_name},
     fields::{Record, Value},
     line, order,
     words::{Word, split},
 };
 use crate::{oracle::Oracle, scenario::Action};
-use iosdb_core::{Epoch, NodeId, Span, Time, View, nearest};
+use iosdb_core::{Epoch, NodeId, Span, Time, View, closest_name};
 use std::{fmt, str::FromStr};
 
 /// The reason why a text is not a valid scenario.
@@ -18,12 +18,12 @@ use std::{fmt, str::FromStr};
 pub struct ParseError {
     /// The line number, from 1.
     pub line: usize,
-    pub problem: String,
+    pub message: String,
 }
 
 impl fmt::Display for ParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {}: {}", self.line, self.problem)
+        write!(f, "line {}: {}", self.line, self.message)
     }
 }
 
@@ -59,12 +59,12 @@ impl FromStr for Scenario {
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
         if text.len() > TEXT_MAX {
-            return Err(ParseError { line: 1, problem: format!("the text is longer than {TEXT_MAX} bytes") });
+            return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_MAX} bytes") });
         }
         let mut reader = Reader::default();
         for (number, line) in (1..).zip(text.lines()) {
-            let words = split(line).map_err(|problem| ParseError { line: number, problem })?;
-            reader.line(number, &words).map_err(|problem| ParseError { line: number, problem })?;
+            let words = split(line).map_err(|message| ParseError { line: number, message })?;
+            reader.line(number, &words).map_err(|message| ParseError { line: number, message })?;
         }
         reader.finish()
     }
@@ -162,16 +162,16 @@ impl Reader {
 
     fn finish(self) -> Result<Scenario, ParseError> {
         if self.seen.is_empty() {
-            let problem = format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT}\"");
-            return Err(ParseError { line: 1, problem });
+            let message = format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT}\"");
+            return Err(ParseError { line: 1, message });
         }
         let line_of = |position: &Location| match position {
             Location::Plan(line) => self.plan[*line],
             Location::Override(line) => self.overrides[*line],
             Location::Directive(name) => self.seen.iter().find(|(seen, _)| seen == name).map_or(1, |(_, line)| *line),
         };
-        match check::problem(&self.scenario) {
-            Some((position, problem)) => Err(ParseError { line: line_of(&position), problem }),
+        match check::first_error(&self.scenario) {
+            Some((position, message)) => Err(ParseError { line: line_of(&position), message }),
             None => Ok(self.scenario),
         }
     }
@@ -229,7 +229,7 @@ impl<'a> Words<'a> {
 }
 
 pub(crate) fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
-    match nearest(name, known.clone()) {
+    match closest_name(name, known.clone()) {
         Some(near) => format!("unknown {what} \"{name}\"; did you mean \"{near}\"?"),
         None => {
             let all: Vec<&str> = known.into_iter().collect();
@@ -246,7 +246,7 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<
         }
         seen.push(key);
         match record.set(key, value) {
-            Some(result) => result.map_err(|problem| format!("{key}: {problem}"))?,
+            Some(result) => result.map_err(|message| format!("{key}: {message}"))?,
             None => return Err(unknown("key", key, R::KEYS.iter().copied())),
         }
     }
@@ -297,16 +297,16 @@ fn liveness(rest: &mut Words<'_>) -> Result<Liveness, String> {
 
 fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
     let who = match rest.next("a node, any or leader")? {
-        "any" => Who::Any,
-        "leader" => Who::Leader,
-        name => Who::Node(node(name)?),
+        "any" => NodeSelector::Any,
+        "leader" => NodeSelector::Leader,
+        name => NodeSelector::Node(node(name)?),
     };
     let event = match rest.next("an event")? {
         "sends" => EventKind::Sends(kind(rest.next("a kind of message")?)?),
         "receives" => EventKind::Receives(kind(rest.next("a kind of message")?)?),
         name => {
             let names = || ["sends", "receives"].into_iter().chain(EventKind::NAMES.iter().map(|(_, name)| *name));
-            let found = EventKind::NAMES.iter().find(|(_, known)| *known == present_name(name));
+            let found = EventKind::NAMES.iter().find(|(_, known)| *known == current_name(name));
             found.ok_or_else(|| unknown("event", name, names().collect::<Vec<_>>()))?.0
         }
     };
@@ -340,7 +340,7 @@ pub(crate) fn node(text: &str) -> Result<NodeId, String> {
 
 pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
     let names = MessageKind::NAMES.iter();
-    let found = names.clone().find(|(_, name)| *name == present_name(text));
+    let found = names.clone().find(|(_, name)| *name == current_name(text));
     found.map(|(kind, _)| *kind).ok_or_else(|| unknown("kind of message", text, names.map(|(_, name)| *name)))
 }
 

@@ -30,7 +30,7 @@ pub enum Condition {
 /// A protocol event that a line waits for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trigger {
-    pub who: Who,
+    pub who: NodeSelector,
     pub event: EventKind,
     /// Matches only this index.
     pub index: Option<u64>,
@@ -52,7 +52,7 @@ pub struct Trigger {
 
 /// The member whose event triggers a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Who {
+pub enum NodeSelector {
     Node(NodeId),
     Any,
     /// A member that leads at that moment, according to its own trace events (from `Leading` to `SteppedDown`).
@@ -61,16 +61,16 @@ pub enum Who {
 
 /// An endpoint of a link.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum End {
+pub enum Endpoint {
     Node(NodeId),
     Client(u8),
 }
 
-impl End {
+impl Endpoint {
     pub(crate) fn parse(name: &str) -> Result<Self, String> {
         match ClientId::parse(name) {
-            Some(client) => Ok(End::Client(client.0)),
-            None => node(name).map(End::Node).map_err(|_| format!("\"{name}\" is neither a node nor a client")),
+            Some(client) => Ok(Endpoint::Client(client.0)),
+            None => node(name).map(Endpoint::Node).map_err(|_| format!("\"{name}\" is neither a node nor a client")),
         }
     }
 }
@@ -81,9 +81,9 @@ pub enum Override {
     /// `set delay|drop|duplicate FROM>TO KIND ...`: decides about messages.
     Message {
         /// Any sender if absent.
-        from: Option<End>,
+        from: Option<Endpoint>,
         /// Any receiver if absent.
-        to: Option<End>,
+        to: Option<Endpoint>,
         /// Any kind of message if absent.
         kind: Option<MessageKind>,
         /// Matches only this view.
@@ -106,17 +106,17 @@ pub enum Override {
 /// The outcome of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// It takes exactly this long, regardless of the order of its link.
+    /// The message takes exactly this long, regardless of the order of its link.
     Delay(Span),
     Drop,
-    /// It arrives as usual, and a second time this long after it was sent.
+    /// The message arrives as usual, and a second time this long after it was sent.
     Duplicate(Span),
 }
 
 /// The outcome of a disk operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncEffect {
-    /// It takes exactly this long.
+    /// The operation takes exactly this long.
     Latency(Span),
     /// If the machine loses power before it is done, none of its writes reach the disk.
     Lost,

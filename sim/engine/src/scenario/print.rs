@@ -1,8 +1,8 @@
 //! Prints a scenario as text that [`super::parse`] accepts. Default values are left out.
 
 use super::{
-    Condition, Delivery, End, Expect, FORMAT, Line, Liveness, Operation, Order, Override, Scenario, SyncEffect,
-    Trigger, Who,
+    Condition, Delivery, Endpoint, Expect, FORMAT, Line, Liveness, NodeSelector, Operation, Order, Override, Scenario,
+    SyncEffect, Trigger,
     event::{EventKind, MessageKind},
     fields::Record,
 };
@@ -56,8 +56,8 @@ impl fmt::Display for Scenario {
         for line in &self.plan {
             writeln!(f, "{line}")?;
         }
-        for over in &self.overrides {
-            writeln!(f, "{over}")?;
+        for entry in &self.overrides {
+            writeln!(f, "{entry}")?;
         }
         writeln!(f, "run {}", self.run)?;
         if self.liveness != Scenario::default().liveness {
@@ -135,21 +135,21 @@ impl fmt::Display for MessageKind {
     }
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for NodeSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Node(node) => node.fmt(f),
-            Who::Any => f.write_str("any"),
-            Who::Leader => f.write_str("leader"),
+            NodeSelector::Node(node) => node.fmt(f),
+            NodeSelector::Any => f.write_str("any"),
+            NodeSelector::Leader => f.write_str("leader"),
         }
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            End::Node(node) => node.fmt(f),
-            End::Client(client) => write!(f, "c{client}"),
+            Endpoint::Node(node) => node.fmt(f),
+            Endpoint::Client(client) => write!(f, "c{client}"),
         }
     }
 }

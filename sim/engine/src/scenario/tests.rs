@@ -96,7 +96,7 @@ const WORKLOAD: &str = "workload ops=200 keys=8 reads=10% participant=20% stale=
     value=1 think=0s..20ms in_flight=64";
 
 #[test]
-fn a_scenario_with_every_kind_of_line_reads_back_unchanged() {
+fn scenario_with_every_directive_round_trips() {
     let text = EVERYTHING.replace("CLUSTER", CLUSTER).replace("WORKLOAD", WORKLOAD);
     let scenario: Scenario = text.parse().unwrap();
     assert_eq!(scenario.to_string(), text);
@@ -116,7 +116,7 @@ fn a_scenario_with_every_kind_of_line_reads_back_unchanged() {
 }
 
 #[test]
-fn a_repeated_fault_pauses_for_as_long_as_it_lasts_by_default() {
+fn gap_of_repeated_fault_defaults_to_its_duration() {
     let text = "ios-scenario 1\norder independent\nat 1ms cut n0>n1 times=3 for=5ms";
     let scenario: Scenario = text.parse().unwrap();
     assert_eq!(scenario.plan[0].to_string(), "at 1ms cut n0>n1 for=5ms times=3 gap=5ms");
@@ -124,7 +124,7 @@ fn a_repeated_fault_pauses_for_as_long_as_it_lasts_by_default() {
 }
 
 #[test]
-fn spaces_comments_and_spelled_out_defaults_change_nothing() {
+fn whitespace_comments_and_explicit_defaults_are_ignored() {
     let spelled = "\n# A story.\nios-scenario 1 # the first\n\n  expect ok\ncluster nodes=3   quorum=majority # three\n\
                    seed 0x10\n\
                    when any leads nth=1 crash it power\nrun 2s\nliveness within=20s\n";
@@ -303,7 +303,7 @@ fn contradictory_settings_are_refused_at_their_line() {
 }
 
 #[test]
-fn a_workload_is_a_function_of_its_seed_and_within_its_bounds() {
+fn workload_is_deterministic_and_within_bounds() {
     let workload = Workload { ops: 10, keys: 3, ..Workload::default() };
     let choose = crate::choice::Chooser::new(5);
     assert_eq!((0..3).map(|client| workload.share(client, 3)).collect::<Vec<_>>(), [4, 3, 3]);

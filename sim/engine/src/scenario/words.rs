@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_read_back() {
+    fn all_bytes_round_trip() {
         for byte in 0..=255u8 {
             for bytes in [vec![byte], vec![b'a', byte], vec![byte, b' ', byte]] {
                 let words = split(&word_of(&bytes)).unwrap();

@@ -42,8 +42,9 @@ impl Draft {
 
     /// The positions of lines that may be removed: all except the seed and the length of the run.
     pub(crate) fn lines(&self) -> Vec<usize> {
-        let may_go = |position: &usize| !["seed ", "run "].iter().any(|word| self.lines[*position].starts_with(word));
-        (HEAD..self.lines.len()).filter(may_go).collect()
+        let is_removable =
+            |position: &usize| !["seed ", "run "].iter().any(|word| self.lines[*position].starts_with(word));
+        (HEAD..self.lines.len()).filter(is_removable).collect()
     }
 
     /// The positions of lines with settings, which precede the plan.
@@ -116,45 +117,45 @@ impl Draft {
 
     /// A copy without one member (`n`) or client (`c`). Later ones are renumbered, and lines and words about the
     /// removed one are dropped.
-    pub(super) fn without_name(&self, kind: char, gone: u8) -> Self {
+    pub(super) fn without_name(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
             0..HEAD => Some(line.clone()),
-            _ => line_without(line, kind, gone),
+            _ => line_without(line, kind, removed),
         });
         Self { lines: lines.collect() }
     }
 }
 
-fn line_without(line: &str, kind: char, gone: u8) -> Option<String> {
+fn line_without(line: &str, kind: char, removed: u8) -> Option<String> {
     let mut words: Vec<String> = Vec::new();
     for word in line.split(' ') {
-        match renamed(word, kind, gone) {
+        match renamed(word, kind, removed) {
             Some(word) => words.push(word),
             // Lists keep their other entries.
             None if word.starts_with("core=") => {
-                let rest = word["core=".len()..].split(',').filter_map(|name| renamed(name, kind, gone));
+                let rest = word["core=".len()..].split(',').filter_map(|name| renamed(name, kind, removed));
                 words.push(format!("core={}", rest.collect::<Vec<_>>().join(",")));
             }
             None if line.contains(" partition ") || line.starts_with("clocks ") => {}
             // Lists of links keep their other entries too, but a trigger on the removed member's events cannot stay.
-            None if word.contains('>') && is_of_links(line) => {}
+            None if word.contains('>') && is_link_list(line) => {}
             None => return None,
         }
     }
     let text = words.join(" ");
     let groups = line.contains(" partition ");
     let empty = groups && (text.contains("| |") || text.contains("partition |") || text.ends_with('|'));
-    let linkless = is_of_links(line) && !text.contains('>');
+    let linkless = is_link_list(line) && !text.contains('>');
     (!empty && !linkless && words.len() > 1).then_some(text)
 }
 
 /// Whether a line cuts or clogs a list of links.
-fn is_of_links(line: &str) -> bool {
+fn is_link_list(line: &str) -> bool {
     line.contains(" cut ") || line.contains(" clog ")
 }
 
 /// A word with renumbered names; `None` if it names the removed member or client.
-fn renamed(word: &str, kind: char, gone: u8) -> Option<String> {
+fn renamed(word: &str, kind: char, removed: u8) -> Option<String> {
     let mut text = String::new();
     let mut rest = word;
     while let Some(at) = rest.find(kind) {
@@ -165,8 +166,8 @@ fn renamed(word: &str, kind: char, gone: u8) -> Option<String> {
             && !after.starts_with(|first: char| first.is_ascii_alphabetic());
         text.push_str(before);
         match number.filter(|_| stands_alone) {
-            Some(number) if number == gone => return None,
-            Some(number) => text.push_str(&format!("{kind}{}", number - u8::from(number > gone))),
+            Some(number) if number == removed => return None,
+            Some(number) => text.push_str(&format!("{kind}{}", number - u8::from(number > removed))),
             None => text.push_str(&rest[at..at + 1 + digits]),
         }
         rest = after;
@@ -176,7 +177,7 @@ fn renamed(word: &str, kind: char, gone: u8) -> Option<String> {
 }
 
 /// Simpler values for a word, simplest first: a range becomes a single value, a time or a number loses digits.
-pub(super) fn rounder(word: &str) -> Vec<String> {
+pub(super) fn rounder_values(word: &str) -> Vec<String> {
     let (key, value) = word.split_once('=').map_or(("", word), |(key, value)| (key, value));
     let lead = if key.is_empty() { String::new() } else { format!("{key}=") };
     let mut found = Vec::new();
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draft_reads_back_as_the_scenario_it_is_of() {
+    fn draft_round_trips() {
         for seed in 0..50 {
             let scenario = crate::generator::generate(crate::generator::Profile::Swarm, seed);
             assert_eq!(Draft::of(&scenario).read(), Some(scenario));
@@ -272,11 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn values_become_rounder() {
-        assert_eq!(rounder("1334900us"), ["1s", "1300ms"]);
-        assert_eq!(rounder("drop=6113"), ["drop=6000", "drop=6100"]);
-        assert_eq!(rounder("delay=2ms..9ms"), ["delay=2ms", "delay=9ms"]);
-        assert_eq!(rounder("in=16us"), ["in=10us"]);
-        assert!(rounder("nth=4").is_empty() && rounder("n1").is_empty() && rounder("1s").is_empty());
+    fn values_are_rounded() {
+        assert_eq!(rounder_values("1334900us"), ["1s", "1300ms"]);
+        assert_eq!(rounder_values("drop=6113"), ["drop=6000", "drop=6100"]);
+        assert_eq!(rounder_values("delay=2ms..9ms"), ["delay=2ms", "delay=9ms"]);
+        assert_eq!(rounder_values("in=16us"), ["in=10us"]);
+        assert!(
+            rounder_values("nth=4").is_empty() && rounder_values("n1").is_empty() && rounder_values("1s").is_empty()
+        );
     }
 }

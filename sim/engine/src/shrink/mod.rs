@@ -65,7 +65,7 @@ pub struct Shrunk {
     pub events: u64,
     /// The number of runs that were needed.
     pub runs: u64,
-    /// Whether the budget was used up before the last step.
+    /// Whether the budget was exhausted before the last step.
     pub cut_short: bool,
     /// Other oracles that smaller runs violated, each with its first scenario.
     pub others: BTreeMap<Oracle, Scenario>,

@@ -1,15 +1,15 @@
 //! Replaces times in a plan by the protocol events that happened just before them.
 
 use crate::{
-    scenario::{Action, Condition, EventKind, Line, Scenario, Target, Trigger, Who},
+    scenario::{Action, Condition, EventKind, Line, NodeSelector, Scenario, Target, Trigger},
     world::Moment,
 };
 use iosdb_core::Span;
 
-/// The number of events before the time that are considered.
-const LAST: usize = 6;
+/// The number of preceding events that are candidates for a trigger.
+const CANDIDATES_MAX: usize = 6;
 /// Above this count, the trigger names an index instead, because that is easier to read.
-const COUNTED: u32 = 3;
+const NTH_MAX: u32 = 3;
 
 /// Variants of a timed line of the plan that wait for an event shortly before that time instead, latest event first.
 /// Empty if the line already waits for something else, or starts an operation.
@@ -24,9 +24,9 @@ pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) ->
     };
     let before = moments.partition_point(|moment| moment.time <= *time);
     let about = |moment: &&Moment| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
-    let last: Vec<&Moment> = moments[..before].iter().rev().filter(about).take(LAST).collect();
+    let last: Vec<&Moment> = moments[..before].iter().rev().filter(about).take(CANDIDATES_MAX).collect();
     let line = |moment: &&Moment| {
-        let trigger = trigger(moment, &moments[..before], node.map_or(Who::Any, Who::Node));
+        let trigger = trigger(moment, &moments[..before], node.map_or(NodeSelector::Any, NodeSelector::Node));
         Line { condition: Condition::Event(trigger), action: action.clone() }
     };
     last.iter().map(line).collect()
@@ -46,7 +46,7 @@ fn is_distinctive(moment: &Moment) -> bool {
 
 /// A trigger for this event, the last one of its kind in `moments`. It waits for the nth event of that kind or, if n is
 /// large, for the nth one with the same index and peer.
-fn trigger(moment: &Moment, moments: &[Moment], who: Who) -> Trigger {
+fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
     let this = &moment.event;
     let plain = Trigger {
         who,
@@ -64,12 +64,12 @@ fn trigger(moment: &Moment, moments: &[Moment], who: Who) -> Trigger {
             let that = &other.event;
             other.number <= moment.number
                 && that.kind == this.kind
-                && (who == Who::Any || that.node == this.node)
+                && (who == NodeSelector::Any || that.node == this.node)
                 && (trigger.index.is_none() || that.index == this.index)
                 && (trigger.peer.is_none() || that.peer == this.peer)
         };
         moments.iter().filter(matching).count() as u32
     };
     let nth = count(&plain);
-    if nth <= COUNTED { Trigger { nth, ..plain } } else { Trigger { nth: count(&narrow).max(1), ..narrow } }
+    if nth <= NTH_MAX { Trigger { nth, ..plain } } else { Trigger { nth: count(&narrow).max(1), ..narrow } }
 }

@@ -1,4 +1,4 @@
-//! The steps of shrinking, starting with those that save most.
+//! The shrinking passes, in order of decreasing gain.
 //!
 //! 1. End the run at the failure, and remove lines that never acted.
 //! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A random find is often smaller than
@@ -7,18 +7,18 @@
 //!    defaults.
 //! 4. Round values, and replace times by the protocol events that they stand for.
 
-use super::{Best, Draft, RUN_COST, Shrinker, draft::rounder, moments};
+use super::{Best, Draft, RUN_COST, Shrinker, draft::rounder_values, moments};
 use crate::{
     generator::{Profile, generate},
     oracle::Oracle,
-    scenario::{Action, Cluster, Condition, Expect, Liveness, Scenario, check::problem},
+    scenario::{Action, Cluster, Condition, Expect, Liveness, Scenario, check::first_error},
 };
 use iosdb_core::{QuorumSpec, Span};
 
 /// Maximum number of new tiny runs.
 const TINY_RUNS: u64 = 200;
 /// After this many failures among them, the smallest one is used.
-const TINY_ENOUGH: usize = 5;
+const TINY_FAILURES_MAX: usize = 5;
 /// Maximum length of a tiny run.
 const TINY_RUN: Span = Span::secs(1);
 /// Numbers of operations to try, in ascending order.
@@ -29,7 +29,7 @@ const ROUNDS: usize = 6;
 impl Shrinker<'_> {
     pub(super) fn all_passes(&mut self) {
         self.end_at_the_failure();
-        self.drop_idle_lines();
+        self.drop_unused_lines();
         self.try_tiny_runs();
         for _ in 0..ROUNDS {
             let before = self.best.draft.size();
@@ -45,9 +45,9 @@ impl Shrinker<'_> {
             }
         }
         self.round_values();
-        self.name_moments();
+        self.replace_times_with_events();
         self.try_small_seeds();
-        self.drop_idle_lines();
+        self.drop_unused_lines();
         self.drop_lines();
     }
 
@@ -77,16 +77,16 @@ impl Shrinker<'_> {
     }
 
     /// Removes lines that never acted, because they explain nothing.
-    fn drop_idle_lines(&mut self) {
+    fn drop_unused_lines(&mut self) {
         let Best { scenario, outcome, .. } = &self.best;
         let idle = |fired: &[bool]| {
             fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(position, _)| position).collect()
         };
         let (lines, overrides): (Vec<usize>, Vec<usize>) = (idle(&outcome.fired), idle(&outcome.used));
-        let mut lean = scenario.clone();
-        remove(&mut lean.plan, &lines);
-        remove(&mut lean.overrides, &overrides);
-        self.attempt(&Draft::of(&lean));
+        let mut reduced = scenario.clone();
+        remove(&mut reduced.plan, &lines);
+        remove(&mut reduced.overrides, &overrides);
+        self.attempt(&Draft::of(&reduced));
     }
 
     /// Tries other seeds in clusters so small that most of them fit on a screen.
@@ -95,14 +95,14 @@ impl Shrinker<'_> {
         for number in 0..TINY_RUNS {
             let draft = tiny(&self.best.scenario, number).filter(|draft| draft.size() < self.best.draft.size());
             found.extend(draft.and_then(|draft| self.fails(&draft)));
-            if found.len() >= TINY_ENOUGH || self.left == 0 {
+            if found.len() >= TINY_FAILURES_MAX || self.left == 0 {
                 break;
             }
         }
         if let Some(best) = found.into_iter().min_by_key(|best| best.draft.size()) {
             self.best = best;
             self.end_at_the_failure();
-            self.drop_idle_lines();
+            self.drop_unused_lines();
         }
     }
 
@@ -210,7 +210,7 @@ impl Shrinker<'_> {
             for word in 0..self.best.draft.words(line).len() {
                 let lines = self.best.draft.count();
                 let Some(value) = self.best.draft.words(line).get(word).map(|word| word.to_string()) else { break };
-                for new in rounder(&value) {
+                for new in rounder_values(&value) {
                     if self.attempt(&self.best.draft.with_word(line, word, &new)) {
                         break;
                     }
@@ -223,7 +223,7 @@ impl Shrinker<'_> {
     }
 
     /// Replaces times by protocol events, because times lose their meaning when the code changes.
-    fn name_moments(&mut self) {
+    fn replace_times_with_events(&mut self) {
         for position in 0..self.best.scenario.plan.len() {
             if self.left == 0 || !matches!(self.best.scenario.plan[position].condition, Condition::At(_)) {
                 continue;
@@ -272,7 +272,7 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
 /// A new run with at most three members, two clients and ten operations. Every second one keeps the cluster's settings,
 /// in case one of them causes the failure.
 pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
-    let live = of.expect == Expect::Violation(Oracle::Liveness);
+    let checks_liveness = of.expect == Expect::Violation(Oracle::Liveness);
     let fresh = generate(Profile::Swarm, number);
     let mut draft = Draft::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
@@ -286,7 +286,7 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     let draft = draft.with_setting("cluster", "clients", &clients.to_string());
     let quorum = if nodes < fresh.cluster.nodes { QuorumSpec::Majority } else { fresh.cluster.quorum };
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
-    if number % 2 == 1 && !live {
+    if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..of.cluster.clone() };
         if scenario.cluster.history_bytes < Cluster::default().history_bytes {
             // Lockers and bank clients need the whole history.
@@ -300,8 +300,8 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     let run = scenario.run.min(TINY_RUN);
     end_at(&mut scenario, run);
     scenario.expect = of.expect.clone();
-    if !live {
+    if !checks_liveness {
         scenario.liveness = Liveness::Off;
     }
-    (problem(&scenario).is_none()).then(|| Draft::of(&scenario))
+    (first_error(&scenario).is_none()).then(|| Draft::of(&scenario))
 }

@@ -3,14 +3,14 @@
 use super::*;
 use crate::{
     generator::{Profile, generate},
-    scenario::{Action, End, Line, Liveness},
+    scenario::{Action, Endpoint, Line, Liveness},
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// A world in which a property fails as the function says.
-struct Pretend(fn(&Scenario) -> Option<Violation>);
+/// A fake world whose violation is computed by the given function.
+struct FakeRunner(fn(&Scenario) -> Option<Violation>);
 
-impl Runner for Pretend {
+impl Runner for FakeRunner {
     fn run(&mut self, scenario: &Scenario) -> Outcome {
         Outcome {
             events: 100,
@@ -43,8 +43,8 @@ fn text(scenario: &Scenario) -> String {
 }
 
 #[test]
-fn only_lines_that_matter_stay() {
-    let mut world = Pretend(|scenario| {
+fn irrelevant_lines_are_removed() {
+    let mut world = FakeRunner(|scenario| {
         let cut = scenario.plan.iter().any(|line| matches!(line.action, Action::Cut(_)));
         let crash = scenario.plan.iter().any(|line| matches!(line.action, Action::CrashAll(_)));
         let narrow = scenario.cluster.window <= 4;
@@ -64,9 +64,9 @@ fn only_lines_that_matter_stay() {
 }
 
 #[test]
-fn only_links_that_matter_stay_in_a_list() {
-    let mut world = Pretend(|scenario| {
-        let link = (End::Node(NodeId(2)), End::Node(NodeId(0)));
+fn irrelevant_links_are_removed() {
+    let mut world = FakeRunner(|scenario| {
+        let link = (Endpoint::Node(NodeId(2)), Endpoint::Node(NodeId(0)));
         let cut = |line: &Line| matches!(&line.action, Action::Cut(cut) if cut.links.contains(&link));
         scenario.plan.iter().any(cut).then(|| violation(Oracle::Window, "n1 went beyond 17")).flatten()
     });
@@ -81,7 +81,7 @@ fn only_links_that_matter_stay_in_a_list() {
 
 #[test]
 fn a_violation_of_another_property_is_reported_and_not_pursued() {
-    let mut world = Pretend(|scenario| match scenario.plan.len() {
+    let mut world = FakeRunner(|scenario| match scenario.plan.len() {
         2.. => violation(Oracle::Commit, "n1 commits 5, which nobody has accepted"),
         1 => violation(Oracle::Commit, "n1 commits 5 twice"),
         _ => violation(Oracle::Health, "an assertion does not hold"),
@@ -94,18 +94,18 @@ fn a_violation_of_another_property_is_reported_and_not_pursued() {
 }
 
 #[test]
-fn the_budget_is_kept_and_its_end_is_reported() {
-    let mut world = Pretend(|_| violation(Oracle::Window, "too far"));
+fn exhausted_budget_stops_shrinking_and_is_reported() {
+    let mut world = FakeRunner(|_| violation(Oracle::Window, "too far"));
     let scenario = generate(Profile::Swarm, 3);
     let shrunk = shrink(&scenario, 500, &mut world).unwrap();
     assert!(shrunk.cut_short && shrunk.runs <= 4, "{} runs", shrunk.runs);
-    assert_eq!(shrink(&scenario, BUDGET, &mut Pretend(|_| None)).map(|shrunk| shrunk.runs), None);
+    assert_eq!(shrink(&scenario, BUDGET, &mut FakeRunner(|_| None)).map(|shrunk| shrunk.runs), None);
 }
 
 #[test]
 fn the_bound_of_the_liveness_phase_is_not_changed() {
     // With too short a limit any run fails, which says nothing about the defect in this one.
-    let mut world = Pretend(|scenario| match scenario.liveness {
+    let mut world = FakeRunner(|scenario| match scenario.liveness {
         Liveness::Core { within, .. } if within <= Span::millis(9345) => violation(Oracle::Liveness, "not done"),
         _ => None,
     });
@@ -131,7 +131,7 @@ fn a_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
 }
 
 #[test]
-fn a_time_is_replaced_by_the_event_that_it_stood_for() {
+fn time_is_replaced_by_preceding_event() {
     let scenario = read("at 300ms c0 put a b\nat 700ms crash n0 process\nat 800ms heal\nrun 1s");
     let mut world = World::default();
     let moments = Runner::moments(&mut world, &scenario);

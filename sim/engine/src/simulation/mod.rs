@@ -13,8 +13,8 @@ use crate::{
     scenario::{Scenario, check::TIME_MAX},
     shrink::{self, Runner, Shrunk},
     story,
-    subject::{AnyService, Model, Random, Request, Subject},
-    sweep::{Failure, Shard, Sweep},
+    subject::{AnyService, Model, Random, Request, ServiceUnderTest},
+    sweep::{FailedRun, Shard, Sweep},
     world::World,
 };
 use bytes::Bytes;
@@ -34,14 +34,14 @@ const REQUESTS: u32 = 1000;
 /// The result of [`Simulation::explore`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Exploration {
-    /// The number of states that were seen.
+    /// The number of states visited.
     pub states: u64,
-    /// The number of states whose future was not searched. Zero means that every behaviour was seen.
+    /// The number of states that were not expanded. Zero means that the search is complete.
     pub left: u64,
     pub broken: Option<Broken>,
 }
 
-/// A property that an exploration has broken.
+/// A violation found by an exploration, with its counterexample.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Broken {
     pub oracle: Oracle,
@@ -55,16 +55,16 @@ pub struct Broken {
 
 /// Runs clusters of your own replicated service, with every fault that the simulator knows.
 ///
-/// Every run checks that the members agree, that no answered write is lost or executed twice, that reads are up to
+/// Every run checks that the members agree, that no acknowledged write is lost or executed twice, that reads are up to
 /// date, and that the cluster recovers once faults are over. An assertion that fails in your service ends the run as a
-/// violation too, so invariants of your state belong there. [`Simulation::model`] also checks what your service
-/// answers.
+/// violation too, so invariants of your state belong there. [`Simulation::model`] also checks the replies of your
+/// service.
 ///
 /// Your service must be deterministic, which is checked as well: no clock, no random numbers, and no `HashMap` whose
-/// order shows.
+/// iteration order is observable.
 #[derive(Clone)]
 pub struct Simulation {
-    subject: Arc<Subject>,
+    subject: Arc<ServiceUnderTest>,
 }
 
 impl Simulation {
@@ -74,12 +74,12 @@ impl Simulation {
         S: Service + Clone + Debug + Send + Sync + 'static,
     {
         let service = AnyService::Other(Box::new(service));
-        Self { subject: Arc::new(Subject { service, request: Box::new(request), model: None }) }
+        Self { subject: Arc::new(ServiceUnderTest { service, request: Box::new(request), model: None }) }
     }
 
-    /// Compares every answer with a sequential model, which is far simpler than your service: a state, and a function
-    /// that executes one request and returns the reply. So it is found if clients observe anything that one process
-    /// without faults could not have answered (linearizability).
+    /// Compares every reply with a sequential model: a state, and a function that executes one request and returns the
+    /// reply. The model is far simpler than your service. This checks linearizability: clients observe only what a
+    /// single process without faults could return.
     #[must_use]
     pub fn model<M>(self, start: M, answer: impl Fn(&mut M, &[u8]) -> Vec<u8> + Send + Sync + 'static) -> Self
     where
@@ -91,17 +91,17 @@ impl Simulation {
             Box::new(Sequential { state, answer })
         };
         let subject = Arc::into_inner(self.subject).expect("a simulation gets its model before it is used");
-        Self { subject: Arc::new(Subject { model: Some(Box::new(model)), ..subject }) }
+        Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
     }
 
     /// Runs the clusters of these seeds on all processors. Returns the first that violates a property.
     #[must_use]
-    pub fn find(&self, seeds: Range<u64>) -> Option<Failure> {
+    pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
         let sweep = Sweep { profile: Profile::Swarm, seeds, shard: Shard::WHOLE, jobs: jobs() };
         let failed = AtomicBool::new(false);
-        let see = |fails| _ = failed.fetch_or(fails, Ordering::Relaxed);
+        let on_progress = |fails| _ = failed.fetch_or(fails, Ordering::Relaxed);
         // Threads take seeds in ascending order and finish each, so no lower seed fails.
-        sweep.run(&|| self.world(), &|| failed.load(Ordering::Relaxed), &see).failures.into_iter().next()
+        sweep.run(&|| self.world(), &|| failed.load(Ordering::Relaxed), &on_progress).failures.into_iter().next()
     }
 
     /// Runs one scenario.
@@ -114,7 +114,7 @@ impl Simulation {
         shrink::shrink(scenario, shrink::BUDGET, &mut self.world())
     }
 
-    /// Tells a run in sentences, with the lines of the scenario that its failure needs.
+    /// Describes a run in prose, with the lines of the scenario that its failure depends on.
     pub fn explain(&self, scenario: &Scenario) -> String {
         story::narrate(&mut self.world(), "this scenario", scenario).text
     }
@@ -150,7 +150,7 @@ impl Simulation {
         Ok(all)
     }
 
-    /// What explored members run: the first random writes, one for each index.
+    /// The program for an exploration: the service and the first random writes, one for each index.
     fn program(&self) -> Result<Program, String> {
         let requests =
             (1..=REQUESTS).map(|number| (self.subject.request)(&mut Random::new(Chooser::new(0), 0, number)));

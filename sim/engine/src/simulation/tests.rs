@@ -1,4 +1,4 @@
-//! Tests of simulated services: a correct one passes, and each kind of mistake is found.
+//! Tests of simulated services: a correct one passes, and each kind of bug is found.
 
 use super::*;
 use crate::{oracle::Oracle, subject::Call};
@@ -12,16 +12,16 @@ use iosdb_core::{
 struct Adder {
     total: u64,
     snapshot: Option<u64>,
-    /// A mistake in its program.
-    mistake: Option<Mistake>,
+    /// The bug to inject.
+    bug: Option<Bug>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Mistake {
-    /// Every member forgets the same numbers.
-    Forgets,
+enum Bug {
+    /// Every member drops the same writes.
+    DropsWrites,
     /// An assertion fails at large totals.
-    Asserts,
+    FailsAssertion,
     /// The snapshot is always empty.
     LosesState,
 }
@@ -29,10 +29,10 @@ enum Mistake {
 impl Service for Adder {
     fn apply(&mut self, _: &Applied, request: &[u8], reply: &mut Vec<u8>) {
         let number = request.first().copied().unwrap_or(0);
-        if self.mistake != Some(Mistake::Forgets) || number != 7 {
+        if self.bug != Some(Bug::DropsWrites) || number != 7 {
             self.total += u64::from(number);
         }
-        assert!(self.mistake != Some(Mistake::Asserts) || self.total < 5, "the total is 5");
+        assert!(self.bug != Some(Bug::FailsAssertion) || self.total < 5, "the total is 5");
         self.query(request, reply);
     }
 
@@ -53,11 +53,11 @@ impl Service for Adder {
     }
 
     fn fingerprint(&self) -> u64 {
-        if self.mistake == Some(Mistake::LosesState) { 0 } else { self.total }
+        if self.bug == Some(Bug::LosesState) { 0 } else { self.total }
     }
 
     fn snapshot_begin(&mut self) {
-        self.snapshot = Some(if self.mistake == Some(Mistake::LosesState) { 0 } else { self.total });
+        self.snapshot = Some(if self.bug == Some(Bug::LosesState) { 0 } else { self.total });
     }
 
     fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
@@ -71,7 +71,7 @@ impl Service for Adder {
     }
 
     fn blank(&self) -> Self {
-        Self { mistake: self.mistake, ..Self::default() }
+        Self { bug: self.bug, ..Self::default() }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {
@@ -81,7 +81,7 @@ impl Service for Adder {
     }
 }
 
-fn simulation(mistake: Option<Mistake>) -> Simulation {
+fn simulation(bug: Option<Bug>) -> Simulation {
     let request = |random: &mut Random| match random.below(4) {
         0 => Request::Read(b"?".to_vec()),
         _ => Request::Write(Vec::from([*random.pick(&[1, 3, 7])])),
@@ -90,7 +90,7 @@ fn simulation(mistake: Option<Mistake>) -> Simulation {
         *total += u64::from(if request == b"?" { 0 } else { request[0] });
         total.to_le_bytes().to_vec()
     };
-    Simulation::new(Adder { mistake, ..Adder::default() }, request).model(0, add)
+    Simulation::new(Adder { bug, ..Adder::default() }, request).model(0, add)
 }
 
 #[test]
@@ -104,34 +104,34 @@ fn a_correct_service_passes_and_answers_its_clients() {
 }
 
 #[test]
-fn each_kind_of_mistake_is_found_and_shrinks() {
-    for (mistake, oracle) in [
-        (Mistake::Forgets, Oracle::Linearizability),
-        (Mistake::Asserts, Oracle::Health),
-        (Mistake::LosesState, Oracle::Application),
+fn each_bug_is_found_and_shrunk() {
+    for (bug, oracle) in [
+        (Bug::DropsWrites, Oracle::Linearizability),
+        (Bug::FailsAssertion, Oracle::Health),
+        (Bug::LosesState, Oracle::Application),
     ] {
-        let simulation = simulation(Some(mistake));
-        let failure = simulation.find(0..2000).unwrap_or_else(|| panic!("{mistake:?} is not found"));
-        assert_eq!(failure.violation.oracle, oracle, "{mistake:?}: {}", failure.violation);
+        let simulation = simulation(Some(bug));
+        let failure = simulation.find(0..2000).unwrap_or_else(|| panic!("{bug:?} is not found"));
+        assert_eq!(failure.violation.oracle, oracle, "{bug:?}: {}", failure.violation);
         let shrunk = simulation.shrink(&failure.scenario).unwrap();
-        assert!(shrunk.sizes.1.lines < shrunk.sizes.0.lines, "{mistake:?}");
+        assert!(shrunk.sizes.1.lines < shrunk.sizes.0.lines, "{bug:?}");
         assert!(simulation.explain(&shrunk.scenario).contains("What went wrong"));
     }
 }
 
 #[test]
-fn an_exploration_is_complete_or_ends_with_the_shortest_steps() {
+fn exploration_completes_or_finds_shortest_counterexample() {
     let bounds = Bounds { views: 1, indexes: 2, crashes: 0 };
     let explored = simulation(None).explore("", bounds, 1).unwrap();
     assert_eq!((explored.left, &explored.broken), (0, &None), "{} states", explored.states);
-    let broken = simulation(Some(Mistake::Asserts)).explore("", Bounds { indexes: 3, ..bounds }, 1).unwrap().broken;
+    let broken = simulation(Some(Bug::FailsAssertion)).explore("", Bounds { indexes: 3, ..bounds }, 1).unwrap().broken;
     let broken = broken.unwrap();
     assert!(broken.oracle == Oracle::Health && broken.text.contains("the total is 5"), "{}", broken.text);
     assert!(broken.diagram.contains("<html"));
 }
 
 #[test]
-fn answers_are_compared_with_the_model_in_the_order_of_the_log() {
+fn replies_are_checked_against_the_model_in_log_order() {
     let subject = simulation(None).subject;
     // The client's number, its request, beginning and end, and the total that it got.
     let checked = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {

@@ -10,7 +10,7 @@ use crate::{guard::run_caught, outcome::Outcome, scenario::Scenario, shrink::Dra
 use narrator::Narrator;
 
 /// Longer scenarios are not tried line by line; they should be shrunk first.
-const TRIED_MAX: usize = 64;
+const TRIED_LINES_MAX: usize = 64;
 
 /// The explanation of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,16 +22,16 @@ pub struct Story {
 
 /// Runs a scenario and explains it. `name` identifies it in the text.
 pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
-    let (narrator, outcome) = world.listen(scenario, Narrator::new(scenario), Narrator::hear);
-    let mut text = setting(name, scenario);
-    text += &mattered(world, scenario, &outcome);
+    let (narrator, outcome) = world.listen(scenario, Narrator::new(scenario), Narrator::on_event);
+    let mut text = header(name, scenario);
+    text += &necessary_lines(world, scenario, &outcome);
     text += "\nWhat happened\n";
     text += &narrator.end();
     text += &verdict(&outcome);
     Story { text, outcome }
 }
 
-fn setting(name: &str, scenario: &Scenario) -> String {
+fn header(name: &str, scenario: &Scenario) -> String {
     let cluster = &scenario.cluster;
     format!(
         "{name}: {} ({}, window {}), {}, seed {}\n",
@@ -44,12 +44,12 @@ fn setting(name: &str, scenario: &Scenario) -> String {
 }
 
 /// The lines of the scenario that the failure depends on.
-fn mattered(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
+fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
     let mut text = format!("\nWhat went wrong\n  {violation}\n\nWhat mattered\n");
     let draft = Draft::of(scenario);
     let lines = draft.lines();
-    if lines.len() > TRIED_MAX {
+    if lines.len() > TRIED_LINES_MAX {
         return text
             + &format!(
                 "  The scenario has {} lines, too many to try one by one. Run `sim shrink` first.\n",
@@ -73,17 +73,17 @@ fn mattered(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String
 }
 
 fn verdict(outcome: &Outcome) -> String {
-    let end = moment(outcome.ended);
+    let end = timestamp(outcome.ended);
     match &outcome.violation {
         Some(violation) => {
-            format!("  {} VIOLATION of {}: {}\n", moment(violation.time), violation.oracle, violation.text)
+            format!("  {} VIOLATION of {}: {}\n", timestamp(violation.time), violation.oracle, violation.text)
         }
         None => format!("  {end} The run ends. No property was violated.\n"),
     }
 }
 
 /// A time in a fixed-width column.
-fn moment(time: iosdb_core::Time) -> String {
+fn timestamp(time: iosdb_core::Time) -> String {
     format!("{:>9}.{:03} ms ", time.0 / 1_000_000, time.0 / 1000 % 1000)
 }
 

@@ -1,8 +1,8 @@
 //! Chooses the events that deserve a sentence, and summarizes those between them.
 
-use super::{counted, moment};
+use super::{counted, timestamp};
 use crate::{
-    scenario::{Action, End, Scenario, argument::Keyword},
+    scenario::{Action, Endpoint, Scenario, argument::Keyword},
     world::{
         disk::CrashDamage,
         trace_event::{Loss, Reply, TraceEvent},
@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Up to this many operations are described one by one.
-const FEW: u32 = 12;
+const DETAILED_OPERATIONS_MAX: u32 = 12;
 /// The number of events kept in case the next one is a violation, how many of them are then printed, and the maximum
 /// length of each line.
 const RECENT: usize = 4000;
@@ -29,10 +29,10 @@ const FEW_STEPS: usize = 4;
 #[derive(Debug)]
 pub(super) struct Narrator {
     text: String,
-    /// Whether every operation and every choice is described, because there are few.
+    /// Whether every operation and every chosen batch is described, because there are few.
     in_detail: bool,
     summary: Summary,
-    /// The view of the latest choice.
+    /// The view of the latest chosen batch.
     chosen_in: Option<View>,
     /// Members that started since the last sentence, and the time of the first start.
     started: Vec<NodeId>,
@@ -60,10 +60,11 @@ struct Summary {
 
 impl Narrator {
     pub(super) fn new(scenario: &Scenario) -> Self {
-        let asked = scenario.plan.iter().filter(|line| matches!(line.action, Action::Client { .. })).count();
+        let planned_operations =
+            scenario.plan.iter().filter(|line| matches!(line.action, Action::Client { .. })).count();
         Self {
             text: String::new(),
-            in_detail: scenario.workload.ops + asked as u32 <= FEW,
+            in_detail: scenario.workload.ops + planned_operations as u32 <= DETAILED_OPERATIONS_MAX,
             summary: Summary::default(),
             chosen_in: None,
             started: Vec::new(),
@@ -72,7 +73,7 @@ impl Narrator {
         }
     }
 
-    pub(super) fn hear(&mut self, time: Time, event: &TraceEvent) {
+    pub(super) fn on_event(&mut self, time: Time, event: &TraceEvent) {
         if let TraceEvent::Violated(violation) = event {
             self.write_summary();
             return self.write_last_steps(&violation.text);
@@ -118,7 +119,7 @@ impl Narrator {
         let mut text = String::from("\nThe last steps\n");
         for (time, step) in last {
             let end = step.char_indices().nth(STEP_WIDTH).map_or(step.len(), |(end, _)| end);
-            writeln!(text, "  {} {}", moment(*time), &step[..end]).expect("writing to a string cannot fail");
+            writeln!(text, "  {} {}", timestamp(*time), &step[..end]).expect("writing to a string cannot fail");
         }
         self.text += &text;
     }
@@ -130,7 +131,7 @@ impl Narrator {
     }
 
     fn write_sentence(&mut self, time: Time, sentence: &str) {
-        writeln!(self.text, "  {} {sentence}", moment(time)).expect("writing to a string cannot fail");
+        writeln!(self.text, "  {} {sentence}", timestamp(time)).expect("writing to a string cannot fail");
     }
 
     /// Writes the summary that must precede the next sentence.
@@ -191,7 +192,7 @@ impl Narrator {
             Note::Leading { view, .. } => {
                 format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
             }
-            Note::SteppedDown { view, why } => format!("{node} gives up view {view}: {}.", given_up(*why)),
+            Note::SteppedDown { view, why } => format!("{node} gives up view {view}: {}.", step_down_reason(*why)),
             Note::Entered { epoch, first } => {
                 format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
@@ -267,7 +268,9 @@ fn fault(event: &TraceEvent) -> Option<String> {
         }
         TraceEvent::Fenced { node, fault } => format!("{node} stops itself: {fault}."),
         TraceEvent::Stopped { node } => format!("{node} has shut down cleanly."),
-        TraceEvent::Paused { end: End::Client(_) } | TraceEvent::Resumed { end: End::Client(_) } => return None,
+        TraceEvent::Paused { end: Endpoint::Client(_) } | TraceEvent::Resumed { end: Endpoint::Client(_) } => {
+            return None;
+        }
         TraceEvent::Paused { end } => format!("{end} is paused: it processes no input while time continues."),
         TraceEvent::Resumed { end } => format!("{end} continues where it was."),
         TraceEvent::SyncFailed { node, error, .. } => format!("A disk operation of {node} fails: {error}."),
@@ -275,7 +278,7 @@ fn fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::CutEnded { block: Some(_) } => "A cut is over.".to_string(),
         TraceEvent::Clogged { links, .. } => format!("Messages {} are held back from now on.", routes(links)),
         TraceEvent::ClogEnded { .. } => "A clog is over: the held messages arrive at once and in order.".to_string(),
-        TraceEvent::PrioritiesChanged { behind } => return ranks(behind),
+        TraceEvent::PrioritiesChanged { behind } => return priority_delays(behind),
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
         TraceEvent::Fault { text, .. } => text.story.clone(),
         TraceEvent::Refused { node, why } => format!("{node} refuses to start: {why}."),
@@ -289,7 +292,7 @@ fn fault(event: &TraceEvent) -> Option<String> {
     })
 }
 
-fn given_up(why: StepDown) -> &'static str {
+fn step_down_reason(why: StepDown) -> &'static str {
     match why {
         StepDown::HigherView => "it heard from the leader of a higher view",
         StepDown::NoQuorum => "no phase 2 quorum has answered for an election timeout",
@@ -316,25 +319,25 @@ fn is_member(word: &str) -> bool {
 }
 
 /// Formats links, grouping senders with the same receivers.
-fn routes(links: &[(End, End)]) -> String {
-    let mut by_sender: BTreeMap<End, BTreeSet<End>> = BTreeMap::new();
+fn routes(links: &[(Endpoint, Endpoint)]) -> String {
+    let mut by_sender: BTreeMap<Endpoint, BTreeSet<Endpoint>> = BTreeMap::new();
     for (from, to) in links {
         by_sender.entry(*from).or_default().insert(*to);
     }
-    let mut by_receivers: BTreeMap<&BTreeSet<End>, Vec<String>> = BTreeMap::new();
+    let mut by_receivers: BTreeMap<&BTreeSet<Endpoint>, Vec<String>> = BTreeMap::new();
     for (from, to) in &by_sender {
         by_receivers.entry(to).or_default().push(from.to_string());
     }
-    let route = |(to, from): (&&BTreeSet<End>, &Vec<String>)| {
-        let to: Vec<String> = to.iter().map(End::to_string).collect();
+    let route = |(to, from): (&&BTreeSet<Endpoint>, &Vec<String>)| {
+        let to: Vec<String> = to.iter().map(Endpoint::to_string).collect();
         format!("from {} to {}", list(from), list(&to))
     };
     by_receivers.iter().map(route).collect::<Vec<_>>().join(", and ")
 }
 
 /// Formats the delays caused by message priorities, grouping links with the same delay.
-fn ranks(behind: &[((End, End), Span)]) -> Option<String> {
-    let mut by_delay: BTreeMap<Span, Vec<(End, End)>> = BTreeMap::new();
+fn priority_delays(behind: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
+    let mut by_delay: BTreeMap<Span, Vec<(Endpoint, Endpoint)>> = BTreeMap::new();
     for (link, by) in behind {
         by_delay.entry(*by).or_default().push(*link);
     }

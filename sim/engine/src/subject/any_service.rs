@@ -13,29 +13,29 @@ use std::fmt::Debug;
 #[expect(clippy::large_enum_variant, reason = "nearly every simulated member has a store")]
 pub enum AnyService {
     Store(Store),
-    Other(Box<dyn Boxed>),
+    Other(Box<dyn DynService>),
 }
 
 /// A service that can be copied and emptied without knowing its type.
-pub trait Boxed: Service + Debug + Send + Sync {
-    fn copied(&self) -> Box<dyn Boxed>;
+pub trait DynService: Service + Debug + Send + Sync {
+    fn clone_box(&self) -> Box<dyn DynService>;
     /// An empty service with the same settings: [`Service::blank`].
-    fn emptied(&self) -> Box<dyn Boxed>;
+    fn blank_box(&self) -> Box<dyn DynService>;
 }
 
-impl<S: Service + Clone + Debug + Send + Sync + 'static> Boxed for S {
-    fn copied(&self) -> Box<dyn Boxed> {
+impl<S: Service + Clone + Debug + Send + Sync + 'static> DynService for S {
+    fn clone_box(&self) -> Box<dyn DynService> {
         Box::new(self.clone())
     }
 
-    fn emptied(&self) -> Box<dyn Boxed> {
+    fn blank_box(&self) -> Box<dyn DynService> {
         Box::new(self.blank())
     }
 }
 
-impl Clone for Box<dyn Boxed> {
+impl Clone for Box<dyn DynService> {
     fn clone(&self) -> Self {
-        (**self).copied()
+        (**self).clone_box()
     }
 }
 
@@ -127,8 +127,8 @@ impl Service for AnyService {
         delegate!(self, service => service.oldest())
     }
 
-    fn changes_after(&self, revision: Revision, see: &mut dyn FnMut(Revision, &[u8])) {
-        delegate!(self, service => service.changes_after(revision, see));
+    fn changes_after(&self, revision: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
+        delegate!(self, service => service.changes_after(revision, visit));
     }
 
     fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
@@ -154,7 +154,7 @@ impl Service for AnyService {
     fn blank(&self) -> Self {
         match self {
             AnyService::Store(store) => AnyService::Store(store.blank()),
-            AnyService::Other(service) => AnyService::Other(service.emptied()),
+            AnyService::Other(service) => AnyService::Other(service.blank_box()),
         }
     }
 

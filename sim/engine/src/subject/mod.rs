@@ -45,8 +45,8 @@ impl Random {
     }
 }
 
-/// A service with everything that the simulator needs to know of it.
-pub(crate) struct Subject {
+/// A service under test, with its request generator and its model.
+pub(crate) struct ServiceUnderTest {
     /// The service in its first state.
     pub service: AnyService,
     pub request: Box<dyn Fn(&mut Random) -> Request + Send + Sync>,

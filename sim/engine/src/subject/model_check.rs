@@ -1,9 +1,9 @@
-//! Decides whether the answers of a service agree with a sequential model of it.
+//! Decides whether the replies of a service agree with a sequential model of it.
 //!
 //! The simulator knows the order in which the log executed the writes. If the service is linearizable, the model gives
-//! the same answers in that order, and every read agrees with a state between its beginning and its end.
+//! the same replies in that order, and every read agrees with a state between its beginning and its end.
 
-use super::Subject;
+use super::ServiceUnderTest;
 use iosdb_checker::history::Data;
 use std::{collections::BTreeSet, fmt};
 
@@ -32,8 +32,8 @@ pub(crate) trait Model {
     fn read(&self, request: &[u8]) -> Vec<u8>;
 }
 
-impl Subject {
-    /// Compares all answers with the model. `executed` has the positions of the writes that took effect, in log order.
+impl ServiceUnderTest {
+    /// Compares all replies with the model. `executed` has the positions of the writes that took effect, in log order.
     pub fn check(&self, calls: &[Call], executed: &[usize]) -> Result<(), String> {
         check_order(calls, executed)?;
         let Some(model) = &self.model else { return Ok(()) };
@@ -43,7 +43,7 @@ impl Subject {
         for (count, position) in (1..).zip(executed) {
             let call = &calls[*position];
             let expected = model.write(call.request);
-            // A repeated request may get the brief form of its reply.
+            // A retried request may get the abridged form of its reply.
             let brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::abridge(&self.service, &expected, &mut brief);
@@ -86,7 +86,7 @@ struct Reads<'a> {
 
 struct Read<'a> {
     call: &'a Call<'a>,
-    /// The numbers of writes after which it may have been answered.
+    /// The range of write counts at which the read may take effect.
     from: usize,
     to: usize,
 }
@@ -105,23 +105,23 @@ impl<'a> Reads<'a> {
     /// Assigns every read that agrees with the state after `count` writes. The earliest state is the best choice,
     /// because later reads must not see an earlier one.
     fn answer(&mut self, model: &dyn Model, count: usize) -> Result<(), String> {
-        // The first end of a read that is left for a later state.
+        // The earliest end among the reads that are deferred to a later state.
         let mut ended = u64::MAX;
-        let mut problem = None;
+        let mut error = None;
         self.open.retain(|read| {
             let Read { call, from, to } = *read;
             let expected = || model.read(call.request);
             let fits = (from..=to).contains(&count) && call.began < ended && call.reply == Some(&expected());
             if !fits {
                 ended = ended.min(call.ended);
-                if count >= to && problem.is_none() {
+                if count >= to && error.is_none() {
                     let (reply, last) = (text(call.reply.unwrap_or_default()), text(&expected()));
-                    problem = Some(format!("{call} got {reply}, as in no state during the read; the last says {last}"));
+                    error = Some(format!("{call} got {reply}, as in no state during the read; the last says {last}"));
                 }
             }
             !fits
         });
-        problem.map_or(Ok(()), Err)
+        error.map_or(Ok(()), Err)
     }
 }
 

@@ -48,7 +48,7 @@ fn position(process: &Process, ghost: &Ghost, promises: &[View]) -> u64 {
     let runs = match &process.node {
         None => 0,
         Some(_) if process.paused => 1,
-        Some(_) if !process.runs() => 2,
+        Some(_) if !process.is_running() => 2,
         Some(_) => 3,
     };
     let held = ghost.accepted_last(process.id, ghost.chosen_prefix().next());

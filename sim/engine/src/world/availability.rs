@@ -1,24 +1,24 @@
-//! The availability oracle: what a healthy part of the cluster owes its clients while faults go on elsewhere.
+//! The availability oracle: a healthy part of the cluster must serve clients while faults continue elsewhere.
 //!
 //! A *core* is a set of members that contains a quorum of each phase. Each of them runs on working hardware with a
-//! whole log, and every link among them delivers in time. Whatever breaks that for a member or for a link is a
-//! *disturbance*. Faults of all other members are none. A new epoch disturbs every member, and those that have not
+//! complete log, and every link among them delivers in time. An event that violates this for a member or a link is a
+//! *disturbance*. Faults of other members do not count. A new epoch disturbs every member, and those that have not
 //! entered it yet, or have no vote in it, remain disturbed. While nothing disturbs a core:
 //!
 //! | rule | within |
 //! | --- | --- |
 //! | a member leads, and a phase 2 quorum follows it | [`World::election_bound`] |
 //! | if the leader is in the core, the whole core follows it | the same |
-//! | then no core member refuses everything for want of a leader, of room or of a disk | the same |
+//! | then no core member refuses everything for lack of a leader, capacity or disk | the same |
 //! | a core member answers every request | [`World::answer_bound`] |
 //! | a leader outside the core answers every request, or is replaced and refuses it | the sum of both |
 //!
 //! And at all times a member that does not lead answers or refuses every request within [`World::answer_bound`],
-//! whatever happens to the others. Only a leader may wait for them. A command may also wait behind bulk data
-//! that moves, for a bounded time.
+//! whatever happens to the others. Only a leader may wait for them. A command may also wait behind a bulk transfer, for
+//! a bounded time.
 //!
 //! For requests that need a leader, the rules about answers do not apply to a cluster that commits a single one at a
-//! time, because clients that repeat their requests can overload it for any length of time.
+//! time, because client retries can overload it indefinitely.
 
 use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
@@ -28,14 +28,14 @@ use iosdb_core::{
 };
 use std::collections::BTreeSet;
 
-/// A message has to arrive, and a disk to answer, within this part of an election timeout. The usual delays of
-/// generated scenarios are shorter.
-const IN_TIME: u64 = 8;
-/// A leader repeats at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` of the core.
-const REPEATED: u64 = 16;
+/// A message or disk operation is timely within the election timeout divided by this. The usual delays of generated
+/// scenarios are shorter.
+const TIMELY_DIVISOR: u64 = 8;
+/// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` of the core.
+const RESEND_MAX: u64 = 16;
 /// For how many election timeouts a forwarded command waits behind bulk data, first for its index and then for its
 /// execution: twice `GRACE` of the core.
-const BEHIND_BULK: u64 = 32;
+const BULK_WAIT_TIMEOUTS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
@@ -47,37 +47,37 @@ pub(super) struct Availability {
     /// The large batches that members have received.
     large: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
-    changed: Option<(Epoch, Configuration)>,
+    latest_epoch: Option<(Epoch, Configuration)>,
     nodes: usize,
     /// For each ordered pair of members: the end of the latest disturbance of the link. On the diagonal: of the member.
     disturbed: Vec<Time>,
-    /// The leader that was last seen in office, and when.
-    office: (Option<NodeId>, Time),
-    members: Vec<Service>,
+    /// The last leader that a phase 2 quorum followed, and when that was observed.
+    last_leader: (Option<NodeId>, Time),
+    members: Vec<MemberService>,
 }
 
 /// The service of one member to its clients.
 #[derive(Clone, Debug, Default)]
-struct Service {
-    /// When it was last seen to follow a leader in office.
+struct MemberService {
+    /// When the member last followed a leader that had a quorum.
     followed: Time,
-    /// When it was last seen to lead.
+    /// When the member last led.
     led: Time,
-    /// When bulk data last moved to it or from it.
+    /// When the member last sent or received bulk data.
     transferred: Time,
     /// Requests without an answer.
     waiting: Vec<Waiting>,
-    /// Whether it has served a request since the cluster was last checked.
+    /// Whether the member has served a request since the cluster was last checked.
     serves: bool,
-    /// For each [`Kind`] of request: the refusals since the last one that was served.
-    refusals: [Option<Refusals>; 2],
+    /// For each [`RequestKind`] of request: the refusals since the last one that was served.
+    refusals: [Option<RefusalStreak>; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     connection: ConnectionId,
     key: RequestKey,
-    kind: Option<Kind>,
+    kind: Option<RequestKind>,
     since: Time,
     /// The number of requests that waited in the whole cluster when this one arrived.
     ahead: usize,
@@ -85,24 +85,26 @@ struct Waiting {
 
 /// Refusals in a row, without a long pause between two of them.
 #[derive(Clone, Copy, Debug)]
-struct Refusals {
+struct RefusalStreak {
     first: Time,
     last: Time,
 }
 
 /// The requests that need a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+enum RequestKind {
     Command,
     Read,
 }
 
-impl Kind {
+impl RequestKind {
     fn of(request: &ClientRequest) -> Option<Self> {
         match request.body {
-            Body::Register | Body::Write { .. } | Body::KeepAlive { .. } | Body::Close { .. } => Some(Kind::Command),
+            Body::Register | Body::Write { .. } | Body::KeepAlive { .. } | Body::Close { .. } => {
+                Some(RequestKind::Command)
+            }
             Body::Read { mode: ReadMode::Leader, .. } | Body::Read { mode: ReadMode::Participant, .. } => {
-                Some(Kind::Read)
+                Some(RequestKind::Read)
             }
             _ => None,
         }
@@ -112,22 +114,22 @@ impl Kind {
 impl Availability {
     pub(super) fn reset(&mut self, nodes: u8) {
         self.nodes = usize::from(nodes);
-        (self.next, self.office, self.changed) = (Time::ZERO, (None, Time::ZERO), None);
+        (self.next, self.last_leader, self.latest_epoch) = (Time::ZERO, (None, Time::ZERO), None);
         self.large.clear();
         self.disturbed.clear();
         self.disturbed.resize(self.nodes * self.nodes, Time::ZERO);
         self.members.clear();
-        self.members.resize_with(self.nodes, Service::default);
+        self.members.resize_with(self.nodes, MemberService::default);
     }
 
-    /// Something is wrong with the link until the given time.
+    /// Marks the link as disturbed until the given time.
     #[inline]
     pub(super) fn disturb_link(&mut self, from: NodeId, to: NodeId, until: Time) {
         let position = usize::from(from.0) * self.nodes + usize::from(to.0);
         self.disturbed[position] = self.disturbed[position].max(until);
     }
 
-    /// Something is wrong with the member until the given time.
+    /// Marks the member as disturbed until the given time.
     #[inline]
     pub(super) fn disturb(&mut self, id: NodeId, until: Time) {
         self.disturb_link(id, id, until);
@@ -140,22 +142,22 @@ impl Availability {
     }
 
     /// The member receives a request.
-    pub(super) fn asked(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
+    pub(super) fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
         // A watch is answered when its keys change. An inquiry has the key of the request that it asks about.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
-            let (key, kind) = (request.key(), Kind::of(request));
+            let (key, kind) = (request.key(), RequestKind::of(request));
             let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);
         }
     }
 
-    /// The member sees bulk data move.
+    /// The member sends or receives bulk data.
     pub(super) fn transferred(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].transferred = now;
     }
 
     /// A message with bulk data arrives.
-    pub(super) fn see_bulk(&mut self, message: &PeerMessage) {
+    pub(super) fn observe_bulk(&mut self, message: &PeerMessage) {
         let mut see = |batch: &Batch| self.large.extend(batch.is_large().then(|| batch.digest()));
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => see(batch),
@@ -183,7 +185,7 @@ impl Availability {
         self.members.iter().map(|service| service.waiting.len()).sum()
     }
 
-    fn is_calm(&self, from: NodeId, to: NodeId, since: Time) -> bool {
+    fn is_undisturbed(&self, from: NodeId, to: NodeId, since: Time) -> bool {
         self.disturbed[usize::from(from.0) * self.nodes + usize::from(to.0)] <= since
     }
 }
@@ -191,21 +193,21 @@ impl Availability {
 impl World {
     // ---- Disturbances.
 
-    /// A message is on its way, or lost.
+    /// Marks a link as disturbed if a message is late or lost.
     #[inline]
-    pub(super) fn see_delay(&mut self, from: NodeId, to: NodeId, arrivals: Arrivals) {
+    pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, arrivals: Arrivals) {
         let now = self.queue.now();
-        let in_time = now + Span(self.scenario.cluster.options.election_timeout.0 / IN_TIME);
+        let in_time = now + Span(self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR);
         match arrivals.iter().next() {
             Some(at) if at <= in_time => {}
             late => self.availability.disturb_link(from, to, late.unwrap_or(now)),
         }
     }
 
-    /// A disk operation takes this long.
+    /// Marks a member as disturbed if a disk operation is slow.
     #[inline]
-    pub(super) fn see_latency(&mut self, id: NodeId, takes: Span) {
-        if takes.0 > self.scenario.cluster.options.election_timeout.0 / IN_TIME {
+    pub(super) fn observe_disk_latency(&mut self, id: NodeId, takes: Span) {
+        if takes.0 > self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
             let until = self.queue.now() + takes;
             self.availability.disturb(id, until);
         }
@@ -214,11 +216,12 @@ impl World {
     /// Members that contain a quorum of each phase, and that nothing has disturbed since `since`. Empty if there are
     /// none.
     fn undisturbed_core(&self, since: Time) -> NodeSet {
-        let calm = |from: NodeId, to: NodeId| self.availability.is_calm(from, to, since);
-        let mut core: NodeSet = self.processes.iter().map(|process| process.id).filter(|id| calm(*id, *id)).collect();
+        let is_quiet = |from: NodeId, to: NodeId| self.availability.is_undisturbed(from, to, since);
+        let mut core: NodeSet =
+            self.processes.iter().map(|process| process.id).filter(|id| is_quiet(*id, *id)).collect();
         loop {
             let disturbances =
-                |id: &NodeId| core.iter().filter(|other| !calm(*id, *other) || !calm(*other, *id)).count();
+                |id: &NodeId| core.iter().filter(|other| !is_quiet(*id, *other) || !is_quiet(*other, *id)).count();
             let Some(worst) = core.iter().max_by_key(disturbances).filter(|id| disturbances(id) > 0) else { break };
             core = core.without(worst);
         }
@@ -229,12 +232,12 @@ impl World {
     /// The configuration of the latest epoch that a member has entered.
     pub(super) fn latest_configuration(&self) -> &Configuration {
         let genesis = || &self.config.as_ref().expect("set before any node starts").configuration;
-        self.availability.changed.as_ref().map_or_else(genesis, |(_, configuration)| configuration)
+        self.availability.latest_epoch.as_ref().map_or_else(genesis, |(_, configuration)| configuration)
     }
 
     /// Finds the latest epoch. Disturbs every member if it is new, and otherwise those that have not entered it.
-    fn see_epochs(&mut self, now: Time) {
-        let before = self.availability.changed.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
+    fn observe_epochs(&mut self, now: Time) {
+        let before = self.availability.latest_epoch.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
         let running = || self.processes.iter().filter_map(|process| Some((process.id, process.node.as_ref()?)));
         let latest = running().max_by_key(|(_, node)| node.epoch()).filter(|(_, node)| node.epoch() > before);
         let latest = latest.map(|(_, node)| (node.epoch(), node.configuration().clone()));
@@ -246,20 +249,20 @@ impl World {
             self.availability.disturb(id, now);
         }
         if latest.is_some() {
-            self.availability.changed = latest;
+            self.availability.latest_epoch = latest;
         }
     }
 
     // ---- Bounds.
 
     /// How long an undisturbed core may be without a leader: four attempts of two election timeouts each. A follower
-    /// stands between one and two election timeouts after it has last heard a leader or a candidate. An attempt fails
-    /// if two members stand at once, or if the member lacks too much of the log. Three attempts are enough; the fourth
-    /// leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, it may elect a member
-    /// that lacks entries, and another one after that. A lease that was granted to the last leader, or that a restarted
-    /// member may have granted, delays the first attempt. And if a new leader's first proposals are lost, it repeats
-    /// them a few at a time: for a window of 512, that takes longer than four attempts. Late copies of its heartbeats
-    /// make a dead leader seem alive.
+    /// campaigns between one and two election timeouts after it has last heard from a leader or a candidate. An attempt
+    /// fails if two members campaign at once, or if the member lacks too much of the log. Three attempts are enough;
+    /// the fourth leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, it may
+    /// elect a member that lacks entries, and another one after that. A lease that was granted to the last leader, or
+    /// that a restarted member may have granted, delays the first attempt. And if a new leader's first proposals are
+    /// lost, it resends them a few at a time: for a window of 512, that takes longer than four attempts. Late copies of
+    /// its heartbeats make a dead leader seem alive.
     fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
@@ -270,41 +273,42 @@ impl World {
         let late_copies = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
         options.election_timeout.times((4 + larger as u64) * 2)
             + lease
-            + self.repeats(configuration.window())
+            + self.resend_time(configuration.window())
             + late_copies
     }
 
-    /// How long a leader takes to repeat so many proposals. If a link's queue drops some repetitions, these back off
-    /// up to an election timeout.
-    fn repeats(&self, proposals: u64) -> Span {
-        let arriving = REPEATED.min(u64::from(self.scenario.network.queue));
+    /// How long a leader takes to resend this many proposals. If a link's queue drops some, the retries back off up to
+    /// an election timeout.
+    fn resend_time(&self, proposals: u64) -> Span {
+        let arriving = RESEND_MAX.min(u64::from(self.scenario.network.queue));
         let Options { heartbeat, election_timeout, .. } = self.scenario.cluster.options;
-        let interval = if arriving < REPEATED { election_timeout } else { heartbeat.times(2) };
+        let interval = if arriving < RESEND_MAX { election_timeout } else { heartbeat.times(2) };
         interval.times(proposals / arriving)
     }
 
-    /// How long a request may wait. The longest way is that of a quorum read at a follower: it waits for the end of a
-    /// quorum round, for its own round, for the end of a question to the leader, and for its own question. Each is
-    /// given up after an election timeout, at the next retry. At a leader, each delegate in turn may miss its time. And
-    /// requests may queue: half an election timeout is enough to commit a whole window, and a batch may hold only one
-    /// request. The queue may have been longer when a request arrived than it is now. And the no-ops that end an
-    /// epoch are sent at once: if they are lost, requests wait until the last one is repeated.
+    /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
+    /// round, its own round, the current read index request, and its own request. Each times out after an election
+    /// timeout, at the next retry. At a leader, each delegate in turn may time out. And requests may queue: half an
+    /// election timeout is enough to commit a whole window, and a batch may hold only one request. The queue may have
+    /// been longer when a request arrived than it is now. And the no-ops that end an epoch are sent at once: if they
+    /// are lost, requests wait until the last one is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
-        let waiting = requests.map(|it| it.ahead).fold(self.availability.queue_length(), usize::max);
+        let waiting = requests.map(|pending| pending.ahead).fold(self.availability.queue_length(), usize::max);
         let windows = waiting as u64 / self.scenario.cluster.window;
         let queue = Span(election_timeout.0 / 2).times(windows);
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(most) = delegate { u64::from(*most) } else { 1 };
         let may_end_epoch = self.outcome.counters.get(Counter::ChangesAsked) > 0;
-        let repeats = if may_end_epoch { self.repeats(self.latest_configuration().window()) } else { Span::ZERO };
-        (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + repeats + queue
+        let resend_time =
+            if may_end_epoch { self.resend_time(self.latest_configuration().window()) } else { Span::ZERO };
+        (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + resend_time + queue
     }
 
     // ---- Rules.
 
-    /// Checks the cluster, if it is time to.
+    /// Checks the cluster if a check is due.
     #[inline]
     pub(super) fn check_availability(&mut self) {
         if self.now() >= self.availability.next {
@@ -320,17 +324,18 @@ impl World {
             let status = process.node.as_ref().filter(|_| !process.paused).map(|node| node.status());
             // Nobody is elected before the cluster is bootstrapped.
             let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Bootstrapping;
-            let has_all = |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
-            let is_well = status.as_ref().is_some_and(|status| is_bootstrapped(status) && has_all(status))
+            let is_complete =
+                |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
+            let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
                 && process.impairment == Impairment::default()
-                && !process.clock.stands_still(now)
+                && !process.clock.is_frozen(now)
                 && !self.has_backlog();
-            if !is_well {
+            if !is_healthy {
                 self.availability.disturb(process.id, now);
             }
             running.extend(status);
         }
-        self.see_epochs(now);
+        self.observe_epochs(now);
         self.check_leadership(now, &running);
         self.check_answers(now);
     }
@@ -341,9 +346,9 @@ impl World {
             let follows = |status: &&Status| (status.view, status.leader) == (leader.view, Some(leader.node));
             running.iter().filter(follows).map(|status| status.node).collect()
         };
-        let in_office = |status: &&Status| status.role == Role::Leader && quorums.has_phase2_quorum(followers(status));
-        if let Some(leader) = running.iter().find(in_office) {
-            self.availability.office = (Some(leader.node), now);
+        let has_quorum = |status: &&Status| status.role == Role::Leader && quorums.has_phase2_quorum(followers(status));
+        if let Some(leader) = running.iter().find(has_quorum) {
+            self.availability.last_leader = (Some(leader.node), now);
             for id in followers(leader).iter() {
                 self.availability.members[usize::from(id.0)].followed = now;
             }
@@ -354,7 +359,7 @@ impl World {
             return;
         }
         self.outcome.checks.count(Oracle::Availability);
-        let (leader, seen) = self.availability.office;
+        let (leader, seen) = self.availability.last_leader;
         if now.since(seen) > bound {
             let state: Vec<(NodeId, &str, View)> =
                 running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
@@ -371,14 +376,14 @@ impl World {
     }
 
     fn check_answers(&mut self, now: Time) {
-        let soon = self.answer_bound();
-        let later = soon + self.election_bound();
-        let core = self.undisturbed_core(now - soon);
-        self.mark_service(core, now - soon);
+        let timeout = self.answer_bound();
+        let failover = timeout + self.election_bound();
+        let core = self.undisturbed_core(now - timeout);
+        self.mark_service(core, now - timeout);
         let cluster = &self.scenario.cluster;
-        let behind_bulk = cluster.client_deadline + cluster.options.election_timeout.times(BEHIND_BULK);
+        let behind_bulk = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
         let is_overloaded = self.commits_one_by_one();
-        let is_replaced = !self.undisturbed_core(now - later).is_empty();
+        let is_replaced = !self.undisturbed_core(now - failover).is_empty();
         for position in 0..self.processes.len() {
             self.postpone_answers(position, now);
             let id = self.processes[position].id;
@@ -386,19 +391,22 @@ impl World {
             if self.processes[position].leading.is_some() {
                 service.led = now;
             }
-            let checked = service.waiting.iter().filter(|it| !is_overloaded || it.kind.is_none());
-            let since = |it: &Waiting| match it.kind {
-                Some(Kind::Command) => service.transferred.clamp(it.since, it.since + behind_bulk),
-                _ => it.since,
+            let checked = service.waiting.iter().filter(|pending| !is_overloaded || pending.kind.is_none());
+            let since = |pending: &Waiting| match pending.kind {
+                Some(RequestKind::Command) => service.transferred.clamp(pending.since, pending.since + behind_bulk),
+                _ => pending.since,
             };
-            let Some(oldest) = checked.min_by_key(|it| since(it)) else { continue };
+            let Some(oldest) = checked.min_by_key(|pending| since(pending)) else { continue };
             let waits_for = |bound| now.since(since(oldest)) > bound;
-            let text = if now.since(since(oldest).max(service.led)) > soon {
-                format!("{id} does not lead, but has not answered a request for {soon}: {oldest:?}")
-            } else if core.contains(id) && waits_for(soon) {
-                format!("nothing disturbed {core}, but {id} has not answered a request for {soon}: {oldest:?}")
-            } else if is_replaced && waits_for(later) {
-                format!("{id} cannot serve, but others can, and it has not answered a request for {later}: {oldest:?}")
+            let text = if now.since(since(oldest).max(service.led)) > timeout {
+                format!("{id} does not lead, but has not answered a request for {timeout}: {oldest:?}")
+            } else if core.contains(id) && waits_for(timeout) {
+                format!("nothing disturbed {core}, but {id} has not answered a request for {timeout}: {oldest:?}")
+            } else if is_replaced && waits_for(failover) {
+                format!(
+                    "{id} cannot serve, but others can, and it has not answered a request for \
+                     {failover}: {oldest:?}"
+                )
             } else {
                 continue;
             };
@@ -406,15 +414,16 @@ impl World {
         }
     }
 
-    /// Requests do not wait while their client or member is paused, nor on a connection that the client has given up.
+    /// Requests do not wait while their client or member is paused, nor on a connection that the client has closed.
     fn postpone_answers(&mut self, position: usize, now: Time) {
         let process = &self.processes[position];
-        let is_still = process.paused || process.clock.stands_still(now);
+        let is_suspended = process.paused || process.clock.is_frozen(now);
         let mut waiting = std::mem::take(&mut self.availability.members[position].waiting);
-        waiting.retain(|it| it.connection == OPERATOR || self.endpoint_of(it.connection).is_some());
-        for it in &mut waiting {
-            if is_still || it.connection != OPERATOR && self.clients[self.client_of(it.connection)].paused {
-                it.since = now;
+        waiting.retain(|pending| pending.connection == OPERATOR || self.endpoint_of(pending.connection).is_some());
+        for pending in &mut waiting {
+            if is_suspended || pending.connection != OPERATOR && self.clients[self.client_of(pending.connection)].paused
+            {
+                pending.since = now;
             }
         }
         self.availability.members[position].waiting = waiting;
@@ -444,15 +453,15 @@ impl World {
     /// The member answers a request.
     pub(super) fn check_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
         let now = self.now();
-        let (leader, _) = self.availability.office;
+        let (leader, _) = self.availability.last_leader;
         let service = &mut self.availability.members[usize::from(id.0)];
-        let is_answered = |it: &Waiting| (it.connection, it.key) == (connection, response.key());
+        let is_answered = |pending: &Waiting| (pending.connection, pending.key) == (connection, response.key());
         let is_final = !matches!(response, ClientResponse::Progress { .. });
         let Some(position) = service.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
         let Some(kind) = service.waiting.remove(position).kind else { return };
         if let RequestKey::Write(..) = response.key() {
             // One answer serves all attempts of a write on a connection.
-            service.waiting.retain(|it| !is_answered(it));
+            service.waiting.retain(|pending| !is_answered(pending));
         }
         let refusals = &mut service.refusals[kind as usize];
         match response {
@@ -462,13 +471,13 @@ impl World {
                 *refusals = None;
             }
             ClientResponse::Refused { refusal, .. } if is_outage(refusal) => {
-                let row = refusals.get_or_insert(Refusals { first: now, last: now });
+                let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
                 // Without requests there is no outage.
-                if now.since(row.last) > self.scenario.cluster.options.election_timeout {
-                    row.first = now;
+                if now.since(streak.last) > self.scenario.cluster.options.election_timeout {
+                    streak.first = now;
                 }
-                row.last = now;
-                let first = row.first;
+                streak.last = now;
+                let first = streak.first;
                 self.check_refusals(id, kind, refusal, first);
             }
             ClientResponse::Refused { .. } => {}
@@ -477,20 +486,20 @@ impl World {
     }
 
     /// A member has refused all requests of a kind since `first`.
-    fn check_refusals(&mut self, id: NodeId, kind: Kind, refusal: &Refusal, first: Time) {
+    fn check_refusals(&mut self, id: NodeId, kind: RequestKind, refusal: &Refusal, first: Time) {
         let (now, bound) = (self.now(), self.election_bound());
         if now.since(first) <= bound {
             return;
         }
         let core = self.undisturbed_core(now - bound);
-        if core.contains(id) && self.availability.office.0.is_some_and(|leader| core.contains(leader)) {
+        if core.contains(id) && self.availability.last_leader.0.is_some_and(|leader| core.contains(leader)) {
             let text = format!("nothing disturbed {core}, but {id} has refused every {kind:?} for {bound}: {refusal}");
             self.report_violation(Oracle::Availability, text);
         }
     }
 }
 
-/// Whether a refusal says that nobody could serve the request now.
+/// Whether a refusal means that the cluster is unavailable.
 fn is_outage(refusal: &Refusal) -> bool {
     matches!(
         refusal,

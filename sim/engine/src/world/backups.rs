@@ -11,11 +11,11 @@ use iosdb_core::{
 
 /// The tags of requests for backups begin here.
 const FIRST_TAG: u64 = 1000;
-/// Pause before a member without a suitable snapshot is asked again, and how often that happens.
+/// Retry delay and retry limit for a member that has no suitable snapshot.
 const RETRY_AFTER: Span = Span::millis(10);
 const RETRIES_MAX: u32 = 100;
 
-/// A copy of which some blocks have arrived.
+/// A backup in progress.
 #[derive(Debug, Default)]
 pub struct BackupCopy {
     /// Distinguishes this copy from earlier ones, whose late answers do not count.
@@ -33,63 +33,64 @@ impl BackupCopy {
 }
 
 impl World {
-    /// Begins to copy everything that a member has executed. A copy in progress is given up.
+    /// Begins to copy everything that a member has executed. A copy in progress is aborted.
     pub(super) fn begin_backup(&mut self, node: NodeId) {
-        self.copy = BackupCopy { number: self.copy.number + 1, ..BackupCopy::default() };
+        self.backup = BackupCopy { number: self.backup.number + 1, ..BackupCopy::default() };
         if let Some(request) = self.snapshot_request(node) {
-            self.ask(node, request);
+            self.send_operator_request(node, request);
         }
     }
 
     pub(super) fn snapshot_request(&self, node: NodeId) -> Option<ClientRequest> {
         let above = self.processes[usize::from(node.0)].node.as_ref()?.applied();
-        Some(ClientRequest::new(self.copy.tag(), Admin::Snapshot { above }))
+        Some(ClientRequest::new(self.backup.tag(), Admin::Snapshot { above }))
     }
 
     /// The operator sends its next request, unless the member cannot take it.
     pub(super) fn ask_for_backup(&mut self, node: NodeId, request: ClientRequest) {
         let process = &self.processes[usize::from(node.0)];
-        if process.runs() && !process.paused {
-            self.ask(node, request);
+        if process.is_running() && !process.paused {
+            self.send_operator_request(node, request);
         }
     }
 
-    /// Takes an answer to a request for a backup, and goes on with the next request.
-    pub(super) fn see_backup(&mut self, node: NodeId, response: &ClientResponse) {
-        if response.key() != RequestKey::Tag(self.copy.tag()) {
+    /// Handles a response to a backup request, and sends the next request.
+    pub(super) fn on_backup_response(&mut self, node: NodeId, response: &ClientResponse) {
+        if response.key() != RequestKey::Tag(self.backup.tag()) {
             return;
         }
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                (self.copy.from, self.copy.blocks) = (Some((node, **snapshot)), 0);
-                self.copy.stream.clear();
+                (self.backup.from, self.backup.blocks) = (Some((node, **snapshot)), 0);
+                self.backup.stream.clear();
             }
             ClientResponse::Snapshot { snapshot: None, .. } => {
-                self.copy.retries += 1;
-                if let Some(request) = self.snapshot_request(node).filter(|_| self.copy.retries < RETRIES_MAX) {
+                self.backup.retries += 1;
+                if let Some(request) = self.snapshot_request(node).filter(|_| self.backup.retries < RETRIES_MAX) {
                     self.ask_later(node, RETRY_AFTER, request);
                 }
                 return;
             }
             ClientResponse::SnapshotBlock { payload, .. } => {
-                self.copy.stream.extend_from_slice(payload);
-                self.copy.blocks += 1;
+                self.backup.stream.extend_from_slice(payload);
+                self.backup.blocks += 1;
             }
             // The member could not read the block now.
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
-        let Some((from, DurableSnapshot { seal, .. })) = self.copy.from.filter(|(from, _)| *from == node) else {
+        let Some((from, DurableSnapshot { seal, .. })) = self.backup.from.filter(|(from, _)| *from == node) else {
             return;
         };
-        if self.copy.blocks < seal.blocks() {
-            let request = ClientRequest::new(self.copy.tag(), Admin::SnapshotBlock { seal, number: self.copy.blocks });
+        if self.backup.blocks < seal.blocks() {
+            let request =
+                ClientRequest::new(self.backup.tag(), Admin::SnapshotBlock { seal, number: self.backup.blocks });
             return self.ask_later(from, Span::millis(1), request);
         }
         self.outcome.marks.insert(Mark::BackupCopied);
-        let stream = std::mem::take(&mut self.copy.stream);
+        let stream = std::mem::take(&mut self.backup.stream);
         let configuration = self.config.as_ref().expect("set before any node starts").configuration.clone();
-        let mut restorer = Restorer::begin_foreign(self.blank(&configuration));
+        let mut restorer = Restorer::begin_foreign(self.initial_state(&configuration));
         let is_whole = restorer.take(&stream).is_ok() && restorer.finish(seal.index, seal.state_hash).is_ok();
         if !is_whole {
             self.report_violation(Oracle::Application, format!("a backup of {node} at {} is damaged", seal.index));

@@ -1,4 +1,4 @@
-//! Clients that move money between accounts, and the check that each request took effect as a whole or not at all.
+//! Clients that move money between accounts, and the check that each request took effect atomically.
 //!
 //! - A transfer changes two accounts in one request, so the sum of all accounts is zero after every revision.
 //! - Some requests fail at their second operation. If the first one took effect, the sum shows it.
@@ -11,7 +11,7 @@ use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use iosdb_core::{
     LeaseId, NodeId, Revision, Span, Time,
-    client::{Ask, ClientInput, ClientOutput, OperationId, Outcome},
+    client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
     message::ReadMode,
     service::Service,
 };
@@ -23,10 +23,10 @@ use std::collections::{BTreeMap, BTreeSet};
 const ACCOUNTS: &[u8] = b"account/";
 /// The pairs of keys that share a lease. The last byte distinguishes the two.
 const PAIRS: &[u8] = b"pair/";
-/// The numbers of operations begin here, and the ids of leases.
-const FIRST: u64 = 1 << 60;
+/// The first operation id and lease id.
+const FIRST_ID: u64 = 1 << 60;
 /// The maximum number of requests of a client.
-const REQUESTS: u64 = 40;
+const REQUESTS_MAX: u64 = 40;
 
 /// Whether only bank clients change this key.
 pub fn is_bank_key(key: &[u8]) -> bool {
@@ -50,7 +50,7 @@ pub struct Ledger {
     accounts: BTreeMap<Vec<u8>, i64>,
     sum: i64,
     /// The pairs of which one key exists and the other does not.
-    halves: BTreeSet<Vec<u8>>,
+    incomplete_pairs: BTreeSet<Vec<u8>>,
     /// The leases of pairs, each with one of its keys, and the log time at which it ends once that is known.
     leases: BTreeMap<LeaseId, (Vec<u8>, Option<Time>)>,
 }
@@ -63,47 +63,47 @@ impl Ledger {
             self.sum += amount - self.accounts.insert(key.to_vec(), amount).unwrap_or(0);
         } else if key.starts_with(PAIRS) {
             let pair = &key[..key.len() - 1];
-            if !self.halves.remove(pair) {
-                self.halves.insert(pair.to_vec());
+            if !self.incomplete_pairs.remove(pair) {
+                self.incomplete_pairs.insert(pair.to_vec());
             }
         }
     }
 
     /// The rule that is broken after all changes of a revision.
-    fn broken(&self) -> Option<String> {
+    fn violation(&self) -> Option<String> {
         if self.sum != 0 {
             return Some(format!("the sum of all accounts is {}, so a request took effect in part", self.sum));
         }
-        let half = self.halves.first()?.escape_ascii();
+        let half = self.incomplete_pairs.first()?.escape_ascii();
         Some(format!("of the keys {half}, which share a lease, only one exists"))
     }
 
     /// Compares the leases with the state of the member that has executed the latest changes. Returns the rule that is
     /// broken.
-    fn wrong_lease(&mut self, store: &Store, log_time: Time) -> Option<String> {
-        let mut wrong = None;
+    fn lease_violation(&mut self, store: &Store, log_time: Time) -> Option<String> {
+        let mut violation = None;
         self.leases.retain(|lease, (key, known)| {
             let end = time_left(store, *lease).map(|left| log_time + left);
             match (&known, end) {
                 (Some(before), Some(end)) if *before != end => {
-                    wrong = Some(format!("the end of lease {lease} moves from {before} to {end}"));
+                    violation = Some(format!("the end of lease {lease} moves from {before} to {end}"));
                 }
                 (Some(before), None) if *before > log_time => {
-                    wrong = Some(format!("lease {lease} is over at {log_time}, and not at {before}"));
+                    violation = Some(format!("lease {lease} is over at {log_time}, and not at {before}"));
                 }
                 (_, None) if store.get(key).is_some() => {
-                    wrong = Some(format!("lease {lease} is over, and its key {} exists", key.escape_ascii()));
+                    violation = Some(format!("lease {lease} is over, and its key {} exists", key.escape_ascii()));
                 }
                 _ => {}
             }
             *known = end;
             end.is_some()
         });
-        wrong
+        violation
     }
 }
 
-/// The rest of a lease's time to live, unless it is over.
+/// The remaining TTL of a lease; `None` if it has expired.
 fn time_left(store: &Store, lease: LeaseId) -> Option<Span> {
     let mut reply = Vec::new();
     store.query(&encode_list(&[Operation::ShowLease { lease, keys: false }]), &mut reply);
@@ -117,32 +117,33 @@ fn time_left(store: &Store, lease: LeaseId) -> Option<Span> {
 }
 
 impl World {
-    /// Lets a new client process take part.
-    pub(super) fn begin_transfers(&mut self, name: u8) {
-        if name < self.scenario.workload.bank_clients {
-            self.transfer_later(name);
+    /// Starts the transfers of a new client process.
+    pub(super) fn begin_transfers(&mut self, client_id: u8) {
+        if client_id < self.scenario.workload.bank_clients {
+            self.transfer_later(client_id);
         }
     }
 
-    fn transfer_later(&mut self, name: u8) {
-        let client = &mut self.clients[usize::from(name)];
+    fn transfer_later(&mut self, client_id: u8) {
+        let client = &mut self.clients[usize::from(client_id)];
         client.bank_client.begun += 1;
         let (incarnation, begun) = (client.incarnation, client.bank_client.begun);
-        if begun <= REQUESTS {
-            let pause = self.choose.span((Span::ZERO, Span::millis(40)), Stream::Transfer, &[u64::from(name), begun]);
-            self.queue.put(self.now() + pause, Class::Ready, Scheduled::Transfer { client: (name, incarnation) });
+        if begun <= REQUESTS_MAX {
+            let pause =
+                self.choose.span((Span::ZERO, Span::millis(40)), Stream::Transfer, &[u64::from(client_id), begun]);
+            self.queue.put(self.now() + pause, Class::Ready, Scheduled::Transfer { client: (client_id, incarnation) });
         }
     }
 
     /// The next request of a client.
-    pub(super) fn transfer(&mut self, name: u8) -> Option<ClientInput> {
+    pub(super) fn transfer(&mut self, client_id: u8) -> Option<ClientInput> {
         if !matches!(self.phase, Phase::Safety) {
             return None;
         }
-        let (now, latest) = (self.now(), self.past.latest());
-        let client = &mut self.clients[usize::from(name)];
+        let (now, latest) = (self.now(), self.change_log.latest());
+        let client = &mut self.clients[usize::from(client_id)];
         let (number, choose) = (client.bank_client.begun, self.choose);
-        let draw = |low, high, what| choose.between(low, high, Stream::Transfer, &[u64::from(name), number, what]);
+        let draw = |low, high, what| choose.between(low, high, Stream::Transfer, &[u64::from(client_id), number, what]);
         let [from, to] = [0, draw(1, 3, 0)].map(|by| format!("account/{}", (draw(0, 3, 1) + by) % 4).into_bytes());
         let by = draw(1, 100, 2) as i64;
         let withdraw = Operation::Increment { key: &from, by: -by };
@@ -156,9 +157,9 @@ impl World {
             }
             (_, 0..4) => encode(&[withdraw, Operation::Increment { key: &to, by }]),
             // There is no such lease.
-            (_, 4..6) => encode(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST - 1))]),
+            (_, 4..6) => encode(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST_ID - 1))]),
             (_, 6) => {
-                let lease = LeaseId(FIRST + (u64::from(name) << 32) + number);
+                let lease = LeaseId(FIRST_ID + (u64::from(client_id) << 32) + number);
                 client.bank_client.lease = Some(lease);
                 encode(&[Operation::Grant { lease, ttl: Span::millis(draw(100, 1000, 4)) }])
             }
@@ -171,13 +172,14 @@ impl World {
                 encode(&[Operation::Range(Range { at, ..Range::new(Keys::with_prefix(ACCOUNTS, b"", &mut end)) })])
             }
         };
-        let ask = if client.bank_client.at.is_some() { Ask::Read(ReadMode::Leader) } else { Ask::Write };
+        let execution_mode =
+            if client.bank_client.at.is_some() { ExecutionMode::Read(ReadMode::Leader) } else { ExecutionMode::Write };
         let deadline = now + self.scenario.cluster.client_deadline;
         let payload = request.expect("the request is valid");
         let is_urgent = iosdb_store::is_refresh(&payload);
         Some(ClientInput::Submit {
-            operation: OperationId(FIRST + number),
-            ask,
+            operation: OperationId(FIRST_ID + number),
+            execution_mode,
             caller: Default::default(),
             payload,
             deadline,
@@ -186,29 +188,32 @@ impl World {
     }
 
     /// Whether a client's output is the outcome of a transfer. If so, it is checked, and the next one follows.
-    pub(super) fn end_transfer(&mut self, name: u8, output: &ClientOutput) -> bool {
+    pub(super) fn end_transfer(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let ClientOutput::Complete { operation, outcome } = output else { return false };
-        if operation.0 < FIRST {
+        if operation.0 < FIRST_ID {
             return false;
         }
-        if let (Some(at), Outcome::Done { reply, .. }) = (self.clients[usize::from(name)].bank_client.at, outcome) {
+        if let (Some(at), Outcome::Done { reply, .. }) = (self.clients[usize::from(client_id)].bank_client.at, outcome)
+        {
             self.outcome.checks.count(Oracle::Transaction);
             let reply = Reply::decode(reply);
             let is_right = match &reply {
                 Ok(Reply::Outcomes(outcomes)) => match &outcomes[..] {
-                    [store::OperationReply::Found(found)] => self.past.was(at, ACCOUNTS, found.pairs.items()),
+                    [store::OperationReply::Found(found)] => {
+                        self.change_log.matches_at(at, ACCOUNTS, found.pairs.items())
+                    }
                     _ => false,
                 },
                 _ => false,
             };
             if !is_right {
-                let text = format!("c{name} reads the accounts as they were at revision {at}, and gets {reply:?}");
+                let text = format!("c{client_id} reads the accounts as they were at revision {at}, and gets {reply:?}");
                 self.report_violation(Oracle::Transaction, text);
             }
             self.outcome.counters.count(Counter::OldReads);
         }
         if matches!(self.phase, Phase::Safety) {
-            self.transfer_later(name);
+            self.transfer_later(client_id);
         }
         true
     }
@@ -228,14 +233,14 @@ impl World {
                 continue;
             }
             self.outcome.checks.count(Oracle::Transaction);
-            if let Some(why) = self.ledger.broken() {
+            if let Some(why) = self.ledger.violation() {
                 return self.report_violation(Oracle::Transaction, format!("after revision {revision}, {why}"));
             }
         }
         let node = self.processes[usize::from(id.0)].node.as_ref().filter(|_| !self.ledger.leases.is_empty());
         if let Some(node) = node
             && let Some(store) = node.service().store()
-            && let Some(why) = self.ledger.wrong_lease(store, node.status().log_time)
+            && let Some(why) = self.ledger.lease_violation(store, node.status().log_time)
         {
             self.report_violation(Oracle::Transaction, why);
         }
@@ -248,17 +253,17 @@ mod tests {
     use iosdb_core::{Index, service::Applied};
 
     #[test]
-    fn a_transfer_in_part_and_half_a_pair_are_found() {
+    fn detects_partial_transfer_and_incomplete_pair() {
         let mut ledger = Ledger::default();
         ledger.record(b"account/0", Some(b"-5"));
-        assert!(ledger.broken().unwrap().contains("-5"));
+        assert!(ledger.violation().unwrap().contains("-5"));
         ledger.record(b"account/1", Some(b"5"));
         ledger.record(b"pair/1/a", Some(b""));
-        assert!(ledger.broken().unwrap().contains("pair/1/"));
+        assert!(ledger.violation().unwrap().contains("pair/1/"));
         ledger.record(b"pair/1/b", Some(b""));
-        assert_eq!(ledger.broken(), None);
+        assert_eq!(ledger.violation(), None);
         ledger.record(b"pair/1/b", None);
-        assert!(ledger.broken().is_some());
+        assert!(ledger.violation().is_some());
     }
 
     /// Executes a request. Returns the rule about leases that is broken afterwards.
@@ -266,11 +271,11 @@ mod tests {
         let at = Applied { index: Index(1), position: 0, log_time, caller: Default::default() };
         store.advance(&at);
         store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
-        ledger.wrong_lease(store, log_time)
+        ledger.lease_violation(store, log_time)
     }
 
     #[test]
-    fn a_lease_whose_end_moves_and_a_key_that_outlives_its_lease_are_found() {
+    fn detects_moved_lease_expiry_and_key_that_outlives_its_lease() {
         let lease = LeaseId(1);
         let leases = encode_list(&[lease]);
         let (soon, end) = (Time(1), Time::ZERO + Span::secs(1));
@@ -286,9 +291,9 @@ mod tests {
             for operation in [grant, Operation::put_with_lease(b"own", b"", lease), Operation::put(b"other", b"")] {
                 assert_eq!(apply(&mut store, &mut ledger, Time::ZERO, operation), None);
             }
-            let wrong = apply(&mut store, &mut ledger, log_time, operation);
-            assert_eq!(wrong.is_some(), expected.is_some(), "{wrong:?}");
-            assert!(expected.is_none_or(|text| wrong.unwrap().contains(text)));
+            let violation = apply(&mut store, &mut ledger, log_time, operation);
+            assert_eq!(violation.is_some(), expected.is_some(), "{violation:?}");
+            assert!(expected.is_none_or(|text| violation.unwrap().contains(text)));
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Bit rot: damages bytes that the fault budget has released, and reports to the ghost which facts a disk holds.
+//! Bit rot: damages bytes that the fault budget allows, and reports to the ghost which facts a disk holds.
 
 use super::{
     World,
     disk::SECTOR,
-    fault_budget::{Choice, SNAPSHOT_HEADER, SNAPSHOT_ROT},
+    fault_budget::{RotTarget, SNAPSHOT_HEADER, SNAPSHOT_ROT},
     trace_event::FaultText,
 };
 use crate::{
@@ -21,14 +21,14 @@ impl World {
     /// Damages durable bytes of a node's disk, as far as the rules allow. Returns whether anything was damaged.
     pub(super) fn rot(&mut self, id: NodeId, part: RotPart, index: Option<u64>, damage: Damage) -> bool {
         let (record, file, (offset, length)) = match self.budget.choose(self.choose, id, part, index, damage) {
-            Choice::Nothing => return false,
-            Choice::Forbidden => {
+            RotTarget::Nothing => return false,
+            RotTarget::Forbidden => {
                 self.outcome.counters.count(Counter::RotRefused);
                 return false;
             }
-            Choice::Bytes(record, file, extent) => (record, file, extent),
-            Choice::Segment(file) => (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file))),
-            Choice::Snapshot(file) => {
+            RotTarget::Bytes(record, file, extent) => (record, file, extent),
+            RotTarget::Segment(file) => (None, file, (0, self.processes[usize::from(id.0)].disk.durable_length(file))),
+            RotTarget::Snapshot(file) => {
                 let length =
                     self.processes[usize::from(id.0)].disk.durable_length(file).saturating_sub(SNAPSHOT_HEADER);
                 let position =
@@ -37,11 +37,11 @@ impl World {
             }
         };
         let (offset, length) = if damage == Damage::Unreadable { sectors(offset, length) } else { (offset, length) };
-        if !self.spoil(id, part, file, (offset, length), damage) {
+        if !self.corrupt(id, part, file, (offset, length), damage) {
             return false;
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
-        self.budget.rotted(id, record, part, damage, (file, offset, length));
+        self.budget.record_rot(id, record, part, damage, (file, offset, length));
         sometimes!(self.outcome, RepairedCopyCounts, self.budget.relies_on_repairs());
         self.describe(id, || {
             let (part, damage) = (part.word(), damage.word());
@@ -62,8 +62,8 @@ impl World {
     }
 
     /// Damages the given bytes. Returns whether that changed anything.
-    fn spoil(&mut self, id: NodeId, part: RotPart, file: FileId, of: (u64, u64), damage: Damage) -> bool {
-        let (choose, (offset, length)) = (self.choose, of);
+    fn corrupt(&mut self, id: NodeId, part: RotPart, file: FileId, extent: (u64, u64), damage: Damage) -> bool {
+        let (choose, (offset, length)) = (self.choose, extent);
         let disk = &mut self.processes[usize::from(id.0)].disk;
         let mut bytes = disk.durable(file, offset, length as usize);
         let bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
@@ -78,7 +78,9 @@ impl World {
                 }
             }
             Damage::Misdirected => {
-                let Some((from, count)) = self.budget.elsewhere(choose, id, part, file, of) else { return false };
+                let Some((from, count)) = self.budget.misdirection_source(choose, id, part, file, extent) else {
+                    return false;
+                };
                 let other = disk.durable(file, from, count.min(length) as usize);
                 // A slot of zeros looks like one that was never written; rule 1 restricts that kind of damage.
                 if other.iter().all(|byte| *byte == 0) {
@@ -86,7 +88,7 @@ impl World {
                 }
                 bytes[..other.len()].copy_from_slice(&other);
             }
-            Damage::Unreadable => return disk.hide(file, offset, length),
+            Damage::Unreadable => return disk.make_unreadable(file, offset, length),
         }
         disk.damage(file, offset, &bytes)
     }
@@ -99,7 +101,7 @@ impl World {
             DiskAction::Reuse { .. } => self.outcome.counters.count(Counter::SegmentsReused),
             _ => {}
         }
-        let facts = self.check_here(|world| world.budget.durable(id, action));
+        let facts = self.measure_check(|world| world.budget.durable(id, action));
         if self.listener.is_some() {
             self.trace_durable(id, &facts);
         }
@@ -120,10 +122,10 @@ impl World {
 
     /// A group commit of a node that had a damaged disk is done. If the node reports that it is complete, its disk is
     /// clean again, because a group commit takes all records that wait, and nothing else waits for the disk.
-    pub(super) fn see_repair(&mut self, id: NodeId) {
+    pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
         let waits = process.paused
-            || process.disk.under_way().next().is_some()
+            || process.disk.in_flight().next().is_some()
             || matches!(process.due, Some((_, Timer::Turn)));
         let Some(node) = process.node.as_ref().filter(|_| !waits) else { return };
         let status = node.status();

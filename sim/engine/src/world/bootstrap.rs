@@ -4,7 +4,7 @@ use super::World;
 use crate::{choice::Stream, outcome::Counter, subject::AnyService};
 use iosdb_core::{
     Configuration, DiskAction, DiskNonce, Input, NodeId, Revision,
-    backup::{DISTANCE, Origin, Restoration, RestoredLeases},
+    backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{Machine, Service},
 };
@@ -15,7 +15,7 @@ impl World {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
             let is_spare = !configuration.members().contains(&id);
-            let actions = if is_spare { Vec::new() } else { self.formatting(id, configuration, state.as_ref()) };
+            let actions = if is_spare { Vec::new() } else { self.format_actions(id, configuration, state.as_ref()) };
             let process = &mut self.processes[position];
             process.is_spare = is_spare;
             for action in actions {
@@ -30,40 +30,40 @@ impl World {
         }
     }
 
-    /// The state of the backup that the cluster begins with: that of an empty service. Tells the checks at which index
-    /// the cluster continues.
+    /// The state of the backup that the cluster begins with: that of an empty service. Gives the ghost the index at
+    /// which the cluster continues.
     fn backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
-        let state = self.blank(configuration);
-        let begun = state.clone().prepare_restore(RestoredLeases::Keep);
-        self.ghost().begin(begun.applied(), begun.log_time(), begun.state_hash());
+        let state = self.initial_state(configuration);
+        let restored = state.clone().prepare_restore(RestoredLeases::Keep);
+        self.ghost().begin(restored.applied(), restored.log_time(), restored.state_hash());
         state
     }
 
-    /// The time of day on the machine of a member. The clocks are up to weeks apart, and change with each
-    /// restart. All show a whole number of distances, which histories leave out.
+    /// The time of day on the machine of a member. The clocks are up to weeks apart, and change with each restart. Each
+    /// is a multiple of `DISTANCE`, which histories omit.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
-        let words = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
-        let distances = self.choose.between(418_000, 419_000, Stream::DiskNonce, &words);
-        Input::TimeOfDay { unix_ns: (distances * DISTANCE + 1) * 1000 }
+        let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
+        let distances = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
+        Input::TimeOfDay { unix_ns: (distances * RESTORE_GAP + 1) * 1000 }
     }
 
     /// Tells the checks where revisions and session ids continue, when the first member has executed the start.
-    pub(super) fn see_start(&mut self, origin: Origin) {
+    pub(super) fn observe_start(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin
             && self.ghost().start(index, first)
         {
-            self.past.begin(Revision(first));
+            self.change_log.begin(Revision(first));
         }
     }
 
     /// The state of a new cluster.
-    pub(super) fn blank(&self, configuration: &Configuration) -> Machine<AnyService> {
+    pub(super) fn initial_state(&self, configuration: &Configuration) -> Machine<AnyService> {
         let mut service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
         service.configure(configuration);
         Machine::new(service, configuration.session_ttl())
     }
 
-    fn formatting(
+    fn format_actions(
         &self,
         id: NodeId,
         configuration: &Configuration,

@@ -1,14 +1,14 @@
 //! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], its pieces and their echoes.
 //!
 //! A message enters the network with its last piece, and meets the usual faults there. Pieces and echoes are never
-//! lost, because TCP repeats them: they wait while their link is cut or their receiver does not read. A new connection
-//! has a new outbox, and everything in the old one is lost.
+//! lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
+//! connection has a new outbox, and everything in the old one is lost.
 
 use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
 use iosdb_core::{
     Input, NodeId, Options, Time,
     message::PeerMessage,
-    wire::{ECHO, Outbox},
+    wire::{Outbox, PIECE_ACK},
 };
 use std::rc::Rc;
 
@@ -26,26 +26,26 @@ impl Lane {
     }
 }
 
-/// A piece that its receiver reacts to, or the echo of one.
+/// A piece that needs a reaction from its receiver, or the echo (acknowledgement) of a piece.
 #[derive(Clone, Copy, Debug)]
-pub struct Signal {
+pub struct LaneSignal {
     /// The sender and the receiver of the lane.
     pub lane: (NodeId, NodeId),
     connection: u32,
-    kind: Kind,
+    kind: SignalKind,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Kind {
-    Piece { wants_echo: bool, has_backlog: bool },
+enum SignalKind {
+    Piece { wants_ack: bool, has_backlog: bool },
     Echo,
 }
 
-impl Signal {
+impl LaneSignal {
     fn link(self) -> (NodeId, NodeId) {
         match self.kind {
-            Kind::Piece { .. } => self.lane,
-            Kind::Echo => (self.lane.1, self.lane.0),
+            SignalKind::Piece { .. } => self.lane,
+            SignalKind::Echo => (self.lane.1, self.lane.0),
         }
     }
 }
@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    /// Queues a bulk message. It is lost if there is no connection, or no room.
+    /// Queues a bulk message. It is lost if there is no connection, or the outbox is full.
     pub(super) fn send_bulk(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
         let (bytes, budget) = (message_bytes(&message) as usize, self.scenario.network.buffer);
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
@@ -74,7 +74,7 @@ impl World {
             return self.release_pieces((from, to));
         }
         if is_connected {
-            self.see_overflow((from.0, to.0), held, budget);
+            self.observe_overflow((from.0, to.0), held, budget);
         }
         self.availability.disturb_link(from, to, self.queue.now());
     }
@@ -82,58 +82,61 @@ impl World {
     fn release_pieces(&mut self, lane: (NodeId, NodeId)) {
         let (now, connection) = (self.now(), self.lane(lane).connection);
         while let Some(piece) = self.lane(lane).outbox.next(now) {
-            let (wants_echo, has_backlog) = (piece.wants_echo, piece.has_backlog);
+            let (wants_ack, has_backlog) = (piece.wants_ack, piece.has_backlog);
             let leaves = self.occupy((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
             if let Some(frame) = piece.frame.filter(|_| piece.is_last) {
                 let (key, message) = Rc::unwrap_or_clone(frame);
-                self.travel(Some(leaves), lane, key, message);
+                self.schedule_arrivals(Some(leaves), lane, key, message);
             }
-            if wants_echo || has_backlog {
-                self.send_signal(leaves, Signal { lane, connection, kind: Kind::Piece { wants_echo, has_backlog } });
+            if wants_ack || has_backlog {
+                self.send_signal(
+                    leaves,
+                    LaneSignal { lane, connection, kind: SignalKind::Piece { wants_ack, has_backlog } },
+                );
             }
         }
     }
 
-    fn send_signal(&mut self, leaves: Time, signal: Signal) {
+    fn send_signal(&mut self, leaves: Time, signal: LaneSignal) {
         let (from, to) = signal.link();
-        let at = leaves + self.network.notice(from.0, to.0, leaves.0);
-        self.queue.put(at, Class::Ready, Scheduled::Signal(signal));
+        let at = leaves + self.network.notification_delay(from.0, to.0, leaves.0);
+        self.queue.put(at, Class::Ready, Scheduled::LaneSignal(signal));
     }
 
     /// A piece or an echo arrives.
-    pub(super) fn take_signal(&mut self, signal: Signal) {
+    pub(super) fn on_lane_signal(&mut self, signal: LaneSignal) {
         if self.lane(signal.lane).connection != signal.connection {
             return;
         }
         let (now, (peer, id)) = (self.now(), signal.link());
         let process = &self.processes[usize::from(id.0)];
         let is_cut = self.network.is_blocked(peer.0, id.0) || self.network.is_clogged(peer.0, id.0);
-        if is_cut || process.paused || !process.runs() {
-            let again = now + self.scenario.cluster.options.heartbeat;
-            self.availability.disturb_link(signal.lane.0, signal.lane.1, again);
-            self.queue.put(again, Class::Ready, Scheduled::Signal(signal));
+        if is_cut || process.paused || !process.is_running() {
+            let retry_at = now + self.scenario.cluster.options.heartbeat;
+            self.availability.disturb_link(signal.lane.0, signal.lane.1, retry_at);
+            self.queue.put(retry_at, Class::Ready, Scheduled::LaneSignal(signal));
             return;
         }
         let is_transferring = match signal.kind {
-            Kind::Piece { wants_echo, has_backlog } => {
-                if wants_echo {
-                    let leaves = self.occupy((id.0, peer.0), ECHO.len() as u64);
-                    self.send_signal(leaves, Signal { kind: Kind::Echo, ..signal });
+            SignalKind::Piece { wants_ack, has_backlog } => {
+                if wants_ack {
+                    let leaves = self.occupy((id.0, peer.0), PIECE_ACK.len() as u64);
+                    self.send_signal(leaves, LaneSignal { kind: SignalKind::Echo, ..signal });
                 }
                 if has_backlog {
                     self.lane((id, peer)).outbox.peer_has_backlog(now);
                 }
                 has_backlog
             }
-            Kind::Echo => {
-                let is_transferring = self.lane(signal.lane).outbox.echoed(now);
+            SignalKind::Echo => {
+                let is_transferring = self.lane(signal.lane).outbox.acked(now);
                 self.release_pieces(signal.lane);
                 is_transferring
             }
         };
         if is_transferring {
             self.availability.transferred(id, now);
-            self.feed(id, Input::Transferring { peer }, None);
+            self.step_node(id, Input::Transferring { peer }, None);
         }
     }
 }

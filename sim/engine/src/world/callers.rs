@@ -66,7 +66,7 @@ mod tests {
     use iosdb_core::{BatchBuilder, Index, Stamp, Time};
 
     #[test]
-    fn a_lost_caller_is_found() {
+    fn detects_lost_caller() {
         let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
         let check = |caller: &Caller| {
             let mut batch = BatchBuilder::default();
@@ -74,7 +74,7 @@ mod tests {
                 caller.borrowed(),
                 &Command::Request { session, sequence, acked: Sequence(0), payload: "".into() },
             );
-            wrong_caller(&batch.finish(Stamp::of_nobody(Time::ZERO)))
+            wrong_caller(&batch.finish(Stamp::without_leader(Time::ZERO)))
         };
         assert_eq!(check(caller_of(session, sequence)), None);
         assert!(check(&Caller::ANONYMOUS).unwrap().contains("anonymous, not ada@10.0.0.1:4000 (ios)"));

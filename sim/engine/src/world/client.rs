@@ -15,19 +15,19 @@ use iosdb_checker::history::{
 };
 use iosdb_core::{
     ConnectionId, NodeId, Sequence, SessionId, Time,
-    client::{Ask, Client, ClientInput, EndpointId, Outcome, WatchId},
+    client::{Client, ClientInput, EndpointId, ExecutionMode, Outcome, WatchId},
 };
 use std::collections::BTreeMap;
 
 /// A client and its machine.
 #[derive(Debug)]
 pub struct SimClient {
-    pub name: u8,
+    pub id: u8,
     /// The state machine of the current process.
     pub machine: Client,
-    /// The number of processes it has had.
+    /// The number of the current process, from 1.
     pub incarnation: IncarnationNumber,
-    /// Whether it takes no input for now.
+    /// Whether the process is paused.
     pub paused: bool,
     /// Items that wait for the end of a pause.
     pub held: Vec<Scheduled>,
@@ -44,7 +44,7 @@ pub struct SimClient {
     /// Positions in the history of operations that have not ended.
     pub pending: Vec<usize>,
     /// Operations of the liveness phase that are still to be done.
-    pub fresh: u8,
+    pub final_operations: u8,
     /// The watches of the current process.
     pub watches: BTreeMap<WatchId, SimWatch>,
     /// The number of watches begun, over all incarnations.
@@ -59,18 +59,18 @@ pub struct Call {
     /// The number of attempts. It distinguishes late answers to earlier attempts.
     pub attempt: u32,
     pub connection: Option<ConnectionId>,
-    /// Whether an attempt is under way.
-    pub calling: bool,
+    /// Whether an attempt is in flight.
+    pub is_connecting: bool,
 }
 
 impl Call {
     /// Handles the answer to a connection attempt. Returns the input for the client, or `None` if it no longer waits
     /// for that attempt.
     pub fn answered(&mut self, endpoint: usize, attempt: u32, connection: Option<ConnectionId>) -> Option<ClientInput> {
-        if !self.calling || self.attempt != attempt {
+        if !self.is_connecting || self.attempt != attempt {
             return None;
         }
-        (self.calling, self.connection) = (false, connection);
+        (self.is_connecting, self.connection) = (false, connection);
         let endpoint = EndpointId(endpoint);
         Some(match connection {
             Some(_) => ClientInput::Connected { endpoint },
@@ -81,7 +81,7 @@ impl Call {
 
 /// A connection between an incarnation of a client and one of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Connection {
+pub struct SimConnection {
     /// The client and its incarnation.
     pub client: (u8, IncarnationNumber),
     /// The client's endpoint.
@@ -96,11 +96,11 @@ pub struct Connection {
 
 /// Information about an operation in addition to its history entry, which has the same position.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Record {
+pub struct OperationRecord {
     pub client: u8,
     /// The operation's number within the client, from 1.
     pub number: u32,
-    pub ask: Ask,
+    pub execution_mode: ExecutionMode,
     /// The encoded request.
     pub request: Bytes,
     /// Session and sequence number of the latest attempt; they change if the operation moves to a new session.
@@ -119,22 +119,22 @@ pub enum Origin {
     Fresh,
     /// A burst or an open loop.
     Load,
-    /// The test whether service is normal after a load.
+    /// A probe that checks whether service is normal after a load.
     Probe,
 }
 
 /// Encodes an operation for the store.
 pub fn encode(operation: &Operation) -> Bytes {
-    encode_request(&asked(operation)).expect("a scenario's operations are within the store's limits")
+    encode_request(&to_history_verbs(operation)).expect("a scenario's operations are within the store's limits")
 }
 
 /// Converts an operation to the form used in the history.
-pub fn asked(operation: &Operation) -> Vec<history::Verb> {
+pub fn to_history_verbs(operation: &Operation) -> Vec<history::Verb> {
     operation.verbs.iter().map(Verb::to_history).collect()
 }
 
 /// Converts the outcome of a request to the form used in the history. Returns `None` if the reply cannot be decoded.
-pub fn past(request: &[history::Verb], outcome: &Outcome) -> Option<history::Outcome> {
+pub fn history_outcome(request: &[history::Verb], outcome: &Outcome) -> Option<history::Outcome> {
     match outcome {
         Outcome::Done { revision, reply } => store::done(request, *revision, reply).ok(),
         Outcome::NotDone { .. } => Some(history::Outcome::NotDone),

@@ -15,7 +15,7 @@ pub struct Clock {
     /// Local nanoseconds per million simulated nanoseconds.
     rate: u64,
     /// The latest reading.
-    shown: Time,
+    last_reading: Time,
     /// Whether the clock has jumped, so that it may be behind its latest reading.
     jumped: bool,
 }
@@ -23,7 +23,7 @@ pub struct Clock {
 impl Clock {
     /// A clock that reads about `local` at `now` and runs `skew` parts per million fast, or slow if negative.
     pub fn new(now: Time, local: Time, skew: i64) -> Self {
-        Self { since: now, local, rate: rate(skew), shown: local, jumped: false }
+        Self { since: now, local, rate: rate(skew), last_reading: local, jumped: false }
     }
 
     /// Changes the rate. Later readings stay above earlier ones.
@@ -44,18 +44,18 @@ impl Clock {
     }
 
     /// A new process reads the clock. It does not know the readings of the previous process, so they no longer bind it.
-    pub fn forget(&mut self, now: Time) {
+    pub fn on_process_start(&mut self, now: Time) {
         if self.jumped {
-            self.shown = self.shown.min(self.at(now));
+            self.last_reading = self.last_reading.min(self.at(now));
         }
     }
 
     /// Ends the effect of jumps: from now on the clock continues from its latest reading at the normal rate. Returns
     /// whether that changed anything.
-    pub fn settle(&mut self, now: Time) -> bool {
+    pub fn heal(&mut self, now: Time) -> bool {
         let jumped = std::mem::replace(&mut self.jumped, false);
         if jumped {
-            self.local = self.at(now).max(self.shown);
+            self.local = self.at(now).max(self.last_reading);
             self.since = now;
         }
         jumped
@@ -63,24 +63,24 @@ impl Clock {
 
     /// Reads the clock. Each reading is strictly later than all earlier ones.
     pub fn read(&mut self, now: Time) -> Time {
-        self.shown = self.at(now).max(Time(self.shown.0 + 1));
-        self.shown
+        self.last_reading = self.at(now).max(Time(self.last_reading.0 + 1));
+        self.last_reading
     }
 
     /// Whether the clock has jumped back, and has not yet caught up with its latest reading.
-    pub fn stands_still(&self, now: Time) -> bool {
-        self.jumped && self.at(now) < self.shown
+    pub fn is_frozen(&self, now: Time) -> bool {
+        self.jumped && self.at(now) < self.last_reading
     }
 
     /// The first simulated time, not before `now`, at which the clock reads `local` or later.
     pub fn when(&self, now: Time, local: Time) -> Time {
-        if local <= self.shown {
+        if local <= self.last_reading {
             return now;
         }
         let ahead = local.since(self.local).0;
         let span = match ahead.checked_mul(MILLION) {
             Some(product) => product.div_ceil(self.rate),
-            None => narrow((u128::from(ahead) * u128::from(MILLION)).div_ceil(u128::from(self.rate))),
+            None => saturate((u128::from(ahead) * u128::from(MILLION)).div_ceil(u128::from(self.rate))),
         };
         (self.since + Span(span)).max(now)
     }
@@ -91,13 +91,13 @@ impl Clock {
         // For the first hours 64 bits suffice, and they are several times faster.
         let span = match elapsed.checked_mul(self.rate) {
             Some(product) => product / MILLION,
-            None => narrow(u128::from(elapsed) * u128::from(self.rate) / u128::from(MILLION)),
+            None => saturate(u128::from(elapsed) * u128::from(self.rate) / u128::from(MILLION)),
         };
         self.local + Span(span)
     }
 }
 
-fn narrow(span: u128) -> u64 {
+fn saturate(span: u128) -> u64 {
     u64::try_from(span).unwrap_or(u64::MAX)
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_reached_at_the_first_moment_that_shows_it() {
+    fn deadline_maps_to_earliest_simulated_time() {
         for skew in [-200_000, -37, 0, 1, 999, 100_000] {
             let mut clock = Clock::new(Time(1_000), Time(77), skew);
             clock.read(Time(1_000));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_jump_back_it_stands_still_until_it_has_caught_up() {
+    fn clock_freezes_after_backward_jump_until_it_catches_up() {
         let mut clock = Clock::new(Time::ZERO, Time(1000), 0);
         assert_eq!(clock.read(Time(500)), Time(1500));
         clock.jump(Time(500), true, Span(300));
@@ -138,22 +138,22 @@ mod tests {
     }
 
     #[test]
-    fn a_new_process_may_see_an_earlier_time_and_a_healed_clock_continues_from_the_last_one_shown() {
+    fn restart_resets_monotonicity_and_healing_keeps_it() {
         let mut clock = Clock::new(Time::ZERO, Time(1000), 0);
         clock.read(Time(500));
         clock.jump(Time(500), true, Span(300));
         let mut healed = clock;
-        clock.forget(Time(510));
+        clock.on_process_start(Time(510));
         assert_eq!(clock.read(Time(510)), Time(1211));
-        healed.settle(Time(510));
+        healed.heal(Time(510));
         assert_eq!(healed.read(Time(520)), Time(1510));
     }
 
     #[test]
-    fn it_never_shows_a_moment_twice_nor_goes_back() {
+    fn readings_increase_strictly() {
         let mut clock = Clock::new(Time::ZERO, Time(10), 0);
-        let shown: Vec<_> = [5, 5, 5, 6, 100].into_iter().map(|now| clock.read(Time(now)).0).collect();
-        assert_eq!(shown, [15, 16, 17, 18, 110]);
+        let last_reading: Vec<_> = [5, 5, 5, 6, 100].into_iter().map(|now| clock.read(Time(now)).0).collect();
+        assert_eq!(last_reading, [15, 16, 17, 18, 110]);
         clock.set_skew(Time(100), -500_000);
         assert_eq!(clock.read(Time(120)), Time(120));
         assert_eq!(clock.when(Time(120), Time(120)), Time(120), "a time that was already shown is due at once");

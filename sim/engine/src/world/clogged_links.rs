@@ -10,12 +10,12 @@ impl World {
             && self.link_of(item).is_some_and(|(from, to)| self.network.is_clogged(from, to))
     }
 
-    /// The link on which an item travels. News that a link is up or down does not travel on one.
+    /// The link on which an item travels. Link state notifications use no link.
     fn link_of(&self, item: &Scheduled) -> Option<(u8, u8)> {
         match item {
             Scheduled::Deliver { from, to, .. } => Some((from.0, to.0)),
             Scheduled::Request { connection, .. }
-            | Scheduled::HungUp { connection, .. }
+            | Scheduled::ClientClosed { connection, .. }
             | Scheduled::Unreadable { connection, by_client: false } => Some(self.ends(*connection)),
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.ends(*connection);
@@ -25,8 +25,8 @@ impl World {
         }
     }
 
-    /// Queues an item at the end of its clogged link. The bound on messages under way limits the queue.
-    pub(super) fn hold_up(&mut self, item: Scheduled) {
+    /// Queues an item at the end of its clogged link. The bound on messages in flight limits the queue.
+    pub(super) fn hold_on_link(&mut self, item: Scheduled) {
         let link = self.link_of(&item).expect("a stuck message belongs to a link");
         self.outcome.counters.count(Counter::MessagesStuck);
         self.disturb_receiver(&item);
@@ -44,7 +44,7 @@ impl World {
 
     /// Schedules everything that waited on links that are no longer clogged: now, in order of arrival, before newer
     /// messages.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release_unclogged(&mut self) {
         let now = self.now();
         for (link, item) in std::mem::take(&mut self.stuck) {
             if self.network.is_clogged(link.0, link.1) {

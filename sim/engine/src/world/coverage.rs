@@ -1,6 +1,6 @@
 //! Detects the situations listed in [`crate::coverage`].
 
-use super::{World, driver::OPENING, process::Process};
+use super::{World, driver::FIRST_SEGMENT_OP, process::Process};
 use crate::coverage::{Mark, sometimes};
 use iosdb_core::{
     Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, Note, View,
@@ -40,7 +40,7 @@ impl World {
     }
 
     fn mark_leader(&mut self, id: NodeId, recovered: Index) {
-        let rival = |other: &Process| other.id != id && other.runs() && other.leading.is_some();
+        let rival = |other: &Process| other.id != id && other.is_running() && other.leading.is_some();
         sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(rival));
         let applied = self.applied(id);
         sometimes!(self.outcome, LeaderBehind, applied < self.ghost().chosen_prefix());
@@ -68,7 +68,7 @@ impl World {
         let status = node.status();
         let stores = |other: &&Process| {
             let hears = !self.network.is_blocked(id.0, other.id.0) && !self.network.is_blocked(other.id.0, id.0);
-            other.runs() && !other.paused && !other.impairment.blocked && (hears || other.id == id)
+            other.is_running() && !other.paused && !other.impairment.blocked && (hears || other.id == id)
         };
         let able: NodeSet = self.processes.iter().filter(stores).map(|process| process.id).collect();
         let configuration = node.configuration();
@@ -96,9 +96,9 @@ impl World {
         let early =
             self.processes[usize::from(id.0)].leading.is_some() && self.applied(id) < self.ghost().chosen_prefix();
         sometimes!(self.outcome, LeaderDiesEarly, early);
-        for (op, action) in self.processes[usize::from(id.0)].disk.under_way() {
+        for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
             let mark = match (action, action.file()) {
-                (DiskAction::Create { .. }, FileId::Segment(_)) if op == OPENING => Mark::DiesInOpening,
+                (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => Mark::DiesInOpening,
                 (DiskAction::Create { .. }, FileId::Segment(_)) => Mark::DiesInCreation,
                 (DiskAction::Reuse { .. }, _) => Mark::DiesInReuse,
                 (DiskAction::Create { .. } | DiskAction::Write { .. }, FileId::Snapshot(_)) => Mark::DiesInSnapshot,
@@ -109,21 +109,22 @@ impl World {
             };
             self.outcome.marks.insert(mark);
         }
-        let others = self.processes.iter().any(|process| process.id != id && process.runs());
+        let others = self.processes.iter().any(|process| process.id != id && process.is_running());
         sometimes!(self.outcome, NobodyRuns, !others && self.processes.len() > 1);
     }
 
     /// A paused node is about to resume.
     pub(super) fn mark_waking(&mut self, id: NodeId) {
         let view = self.processes[usize::from(id.0)].leading;
-        let higher = |other: &Process| other.runs() && other.leading > view;
+        let higher = |other: &Process| other.is_running() && other.leading > view;
         sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(higher));
     }
 
     /// The core is about to heal.
     pub(super) fn mark_healing(&mut self) {
         let core = self.budget.core();
-        let outside = |process: &Process| process.runs() && process.leading.is_some() && !core.contains(process.id);
+        let outside =
+            |process: &Process| process.is_running() && process.leading.is_some() && !core.contains(process.id);
         sometimes!(self.outcome, LeaderOutsideCore, self.processes.iter().any(outside));
     }
 

@@ -27,7 +27,7 @@ mod file;
 
 use super::extents::Extents;
 use bytes::Bytes;
-use file::{Entry, File, Unsynced};
+use file::{CachedWrite, DirEntry, File};
 use iosdb_core::{DiskAction, DiskError, FileId, OpId, ReadDisk, Span};
 
 /// A disk writes whole sectors, so writes tear at sector boundaries.
@@ -59,7 +59,7 @@ pub struct CrashDamage {
     pub reordered: bool,
 }
 
-/// Identifies one thing whose outcome a crash decides.
+/// Identifies an unsynced write or directory entry, whose outcome a crash decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnsyncedWrite {
     /// The number of the operation, counted over the whole run from 1.
@@ -73,12 +73,12 @@ pub struct UnsyncedWrite {
 
 /// An operation that was submitted and not yet answered.
 #[derive(Debug)]
-struct Flight {
+struct PendingOp {
     op: OpId,
     nth: u32,
     incarnation: u32,
     action: DiskAction,
-    takes: Span,
+    latency: Span,
 }
 
 /// One node's disk.
@@ -87,10 +87,10 @@ pub struct SimDisk {
     /// Sorted by id; there are only a few.
     files: Vec<File>,
     /// In order of submission.
-    flights: Vec<Flight>,
+    pending: Vec<PendingOp>,
     operations: u32,
     /// While the disk lies: its contents when the lie began.
-    truth: Option<Vec<File>>,
+    before_lie: Option<Vec<File>>,
     /// The latest copy.
     copy: Option<Vec<File>>,
 }
@@ -106,30 +106,30 @@ impl SimDisk {
     /// Loses everything. The node must be down.
     pub fn wipe(&mut self) {
         self.files.clear();
-        self.flights.clear();
-        self.truth = None;
+        self.pending.clear();
+        self.before_lie = None;
     }
 
     /// From now on syncs are reported but not performed.
     pub fn lie(&mut self) {
-        self.truth = Some(self.files.clone());
+        self.before_lie = Some(self.files.clone());
     }
 
     pub fn lies(&self) -> bool {
-        self.truth.is_some()
+        self.before_lie.is_some()
     }
 
     /// Ends a lie: everything reported as durable becomes durable.
-    pub fn come_true(&mut self) {
-        self.truth = None;
+    pub fn stop_lying(&mut self) {
+        self.before_lie = None;
     }
 
     /// Takes a copy of everything that can be read.
     pub fn copy(&mut self) {
         let mut files = self.files.clone();
-        files.retain(|file| !matches!(file.entry, Entry::Gone { .. }));
+        files.retain(|file| !matches!(file.entry, DirEntry::Removed { .. }));
         for file in &mut files {
-            file.entry = Entry::Durable;
+            file.entry = DirEntry::Durable;
             for write in std::mem::take(&mut file.unsynced) {
                 file.store(write.offset, write.bytes);
             }
@@ -139,14 +139,14 @@ impl SimDisk {
 
     /// Replaces the contents with the copy. The node must be down.
     pub fn restore(&mut self) {
-        assert!(self.flights.is_empty(), "a disk is restored while nobody uses it");
+        assert!(self.pending.is_empty(), "a disk is restored while nobody uses it");
         self.files = self.copy.take().expect("there is a copy to restore");
     }
 
     /// Performs `action` at once and durably. Used to format a data directory before the run.
     pub fn apply_now(&mut self, action: DiskAction) {
         self.operations += 1;
-        self.perform(&Flight { op: OpId(0), nth: self.operations, incarnation: 0, action, takes: Span::ZERO });
+        self.perform(&PendingOp { op: OpId(0), nth: self.operations, incarnation: 0, action, latency: Span::ZERO });
     }
 
     /// The number that the next operation gets.
@@ -154,60 +154,61 @@ impl SimDisk {
         self.operations + 1
     }
 
-    /// Whether an operation under way is a read.
+    /// Whether an operation in flight is a read.
     pub fn is_read(&self, op: OpId) -> bool {
-        self.under_way().any(|(under_way, action)| under_way == op && matches!(action, DiskAction::Read { .. }))
+        self.in_flight().any(|(in_flight, action)| in_flight == op && matches!(action, DiskAction::Read { .. }))
     }
 
-    /// Operations that are running or wait for another one.
-    pub fn under_way(&self) -> impl Iterator<Item = (OpId, &DiskAction)> {
-        self.flights.iter().map(|flight| (flight.op, &flight.action))
+    /// Operations that are running or queued.
+    pub fn in_flight(&self) -> impl Iterator<Item = (OpId, &DiskAction)> {
+        self.pending.iter().map(|operation| (operation.op, &operation.action))
     }
 
-    /// Submits an operation that takes `takes` once it runs. Returns whether it runs at once; otherwise it waits for
-    /// another operation on the same file.
-    pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, takes: Span) -> bool {
+    /// Submits an operation with the given latency. Returns whether it runs at once; otherwise it waits for another
+    /// operation on the same file.
+    pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, latency: Span) -> bool {
         self.operations += 1;
-        let runs = !self.flights.iter().any(|flight| flight.action.file() == action.file());
-        self.flights.push(Flight { op, nth: self.operations, incarnation, action, takes });
+        let runs = !self.pending.iter().any(|operation| operation.action.file() == action.file());
+        self.pending.push(PendingOp { op, nth: self.operations, incarnation, action, latency });
         runs
     }
 
     /// Completes an operation successfully: its writes are durable. Returns it with the operation that runs next on its
     /// file.
     pub fn complete(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
-        let flight = self.land(op);
-        self.perform(&flight);
-        let next = self.next_on(flight.action.file());
-        (flight.action, next)
+        let operation = self.take_pending(op);
+        self.perform(&operation);
+        let next = self.next_on(operation.action.file());
+        (operation.action, next)
     }
 
     /// Fails an operation: its writes are readable, but no later sync makes them durable.
     pub fn fail(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
-        let flight = self.land(op);
-        self.write_through(&flight, usize::MAX);
-        let written = !matches!(flight.action, DiskAction::Read { .. });
-        if let Some(file) = self.find(flight.action.file()).filter(|_| written) {
+        let operation = self.take_pending(op);
+        self.write_to_cache(&operation, usize::MAX);
+        let written = !matches!(operation.action, DiskAction::Read { .. });
+        if let Some(file) = self.find(operation.action.file()).filter(|_| written) {
             file.unsynced.iter_mut().for_each(|write| write.dropped = true);
         }
-        let next = self.next_on(flight.action.file());
-        (flight.action, next)
+        let next = self.next_on(operation.action.file());
+        (operation.action, next)
     }
 
     /// The process dies. `progress` decides how many writes of each running operation were made. Waiting operations are
     /// forgotten.
     pub fn crash_process(&mut self, mut progress: impl FnMut(UnsyncedWrite, usize) -> usize) {
-        let flights = std::mem::take(&mut self.flights);
-        for (position, flight) in flights.iter().enumerate() {
-            let file = flight.action.file();
-            if flights[..position].iter().any(|earlier| earlier.action.file() == file) {
+        let pending = std::mem::take(&mut self.pending);
+        for (position, operation) in pending.iter().enumerate() {
+            let file = operation.action.file();
+            if pending[..position].iter().any(|earlier| earlier.action.file() == file) {
                 continue;
             }
-            let steps = flight.steps();
-            let unsynced = UnsyncedWrite { nth: flight.nth, incarnation: flight.incarnation, file, offset: u64::MAX };
+            let steps = operation.steps();
+            let unsynced =
+                UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
             let made = progress(unsynced, steps).min(steps);
             if made > 0 {
-                self.write_through(flight, made);
+                self.write_to_cache(operation, made);
             }
         }
     }
@@ -216,14 +217,14 @@ impl SimDisk {
     /// every unsynced write and directory entry. A lying disk first goes back to its state at the beginning of the lie.
     pub fn crash_power(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashDamage {
         self.crash_process(|_, steps| steps);
-        if let Some(files) = self.truth.take() {
+        if let Some(files) = self.before_lie.take() {
             self.files = files;
         }
         let mut crash_damage = CrashDamage::default();
         for file in &mut self.files {
-            file.settle(&mut effect, &mut crash_damage);
+            file.lose_power(&mut effect, &mut crash_damage);
         }
-        self.files.retain(|file| file.entry == Entry::Durable);
+        self.files.retain(|file| file.entry == DirEntry::Durable);
         crash_damage
     }
 
@@ -256,7 +257,7 @@ impl SimDisk {
     }
 
     /// Makes durable bytes unreadable. Returns whether anything changed.
-    pub fn hide(&mut self, id: FileId, offset: u64, length: u64) -> bool {
+    pub fn make_unreadable(&mut self, id: FileId, offset: u64, length: u64) -> bool {
         let Some(file) = self.find(id) else { return false };
         let end = (offset + length).min(file.size);
         let is_new = offset < end && !file.latent.contains(&(offset, end));
@@ -266,52 +267,55 @@ impl SimDisk {
         is_new
     }
 
-    /// Whether an operation needs free space: a larger file, or, with `names`, a new directory entry.
-    pub fn wants_room(&self, op: OpId, names: bool) -> bool {
-        let Some(flight) = self.flights.iter().find(|flight| flight.op == op) else { return false };
-        let id = flight.action.file();
+    /// Whether an operation needs space: a larger file, or, with `entries_need_space`, a new directory entry.
+    pub fn needs_space(&self, op: OpId, entries_need_space: bool) -> bool {
+        let Some(operation) = self.pending.iter().find(|operation| operation.op == op) else { return false };
+        let id = operation.action.file();
         let size = self.files.iter().find(|file| file.id == id).map_or(0, File::length);
-        match &flight.action {
+        match &operation.action {
             DiskAction::Create { .. } => true,
             DiskAction::Write { writes, .. } => writes.iter().any(|(offset, bytes)| offset + bytes.len() as u64 > size),
-            DiskAction::Reuse { .. } | DiskAction::Remove { .. } => names,
+            DiskAction::Reuse { .. } | DiskAction::Remove { .. } => entries_need_space,
             DiskAction::Read { .. } => false,
         }
     }
 
     /// Ends an operation for lack of space: only its first steps were made, as `progress` decides, and none were
     /// synced.
-    pub fn cut_short(
+    pub fn fail_out_of_space(
         &mut self,
         op: OpId,
         progress: impl FnOnce(UnsyncedWrite, usize) -> usize,
     ) -> (DiskAction, Option<(OpId, Span)>) {
-        let flight = self.land(op);
-        let (file, steps) = (flight.action.file(), flight.steps());
-        let unsynced = UnsyncedWrite { nth: flight.nth, incarnation: flight.incarnation, file, offset: u64::MAX };
+        let operation = self.take_pending(op);
+        let (file, steps) = (operation.action.file(), operation.steps());
+        let unsynced = UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
         // The last step is the one that found no space.
         let made = progress(unsynced, steps.saturating_sub(1));
         if made > 0 {
-            self.write_through(&flight, made);
+            self.write_to_cache(&operation, made);
         }
         let next = self.next_on(file);
-        (flight.action, next)
+        (operation.action, next)
     }
 
-    fn land(&mut self, op: OpId) -> Flight {
+    fn take_pending(&mut self, op: OpId) -> PendingOp {
         let position =
-            self.flights.iter().position(|flight| flight.op == op).expect("a completion of what was submitted");
-        let flight = self.flights.remove(position);
-        let file = flight.action.file();
+            self.pending.iter().position(|operation| operation.op == op).expect("a completion of what was submitted");
+        let operation = self.pending.remove(position);
+        let file = operation.action.file();
         assert!(
-            !self.flights[..position].iter().any(|earlier| earlier.action.file() == file),
+            !self.pending[..position].iter().any(|earlier| earlier.action.file() == file),
             "operations on one file end in the order they began"
         );
-        flight
+        operation
     }
 
     fn next_on(&self, file: FileId) -> Option<(OpId, Span)> {
-        self.flights.iter().find(|flight| flight.action.file() == file).map(|flight| (flight.op, flight.takes))
+        self.pending
+            .iter()
+            .find(|operation| operation.action.file() == file)
+            .map(|operation| (operation.op, operation.latency))
     }
 
     fn find(&mut self, id: FileId) -> Option<&mut File> {
@@ -319,15 +323,15 @@ impl SimDisk {
     }
 
     /// Performs an operation completely: writes, sync and directory entry.
-    fn perform(&mut self, flight: &Flight) {
-        match &flight.action {
+    fn perform(&mut self, operation: &PendingOp) {
+        match &operation.action {
             DiskAction::Create { file, size, head } => {
-                self.put_file(*file, *size, Entry::Durable).store(0, head.clone());
+                self.put_file(*file, *size, DirEntry::Durable).store(0, head.clone());
                 self.sync_directory(*file);
             }
             DiskAction::Reuse { file, old, head } => {
-                self.put_again(*file, *old, Entry::Durable).store(0, head.clone());
-                self.take_file(*old);
+                self.reuse_file(*file, *old, DirEntry::Durable).store(0, head.clone());
+                self.remove_file(*old);
                 self.sync_directory(*file);
             }
             DiskAction::Write { file, writes } => {
@@ -338,7 +342,7 @@ impl SimDisk {
                 }
             }
             DiskAction::Remove { file } => {
-                self.take_file(*file);
+                self.remove_file(*file);
                 self.sync_directory(*file);
             }
             DiskAction::Read { .. } => {}
@@ -346,26 +350,38 @@ impl SimDisk {
     }
 
     /// Performs the first `made` steps of an operation in the page cache only.
-    fn write_through(&mut self, flight: &Flight, made: usize) {
-        let (nth, incarnation) = (flight.nth, flight.incarnation);
-        match &flight.action {
+    fn write_to_cache(&mut self, operation: &PendingOp, made: usize) {
+        let (nth, incarnation) = (operation.nth, operation.incarnation);
+        match &operation.action {
             DiskAction::Create { file, size, head } => {
-                let file = self.put_file(*file, *size, Entry::Fresh { nth, incarnation });
+                let file = self.put_file(*file, *size, DirEntry::Created { nth, incarnation });
                 if made > 1 {
-                    file.unsynced.push(Unsynced { nth, incarnation, offset: 0, bytes: head.clone(), dropped: false });
+                    file.unsynced.push(CachedWrite {
+                        nth,
+                        incarnation,
+                        offset: 0,
+                        bytes: head.clone(),
+                        dropped: false,
+                    });
                 }
             }
             DiskAction::Reuse { file, old, head } => {
-                let file = self.put_again(*file, *old, Entry::Fresh { nth, incarnation });
+                let file = self.reuse_file(*file, *old, DirEntry::Created { nth, incarnation });
                 if made > 1 {
-                    file.unsynced.push(Unsynced { nth, incarnation, offset: 0, bytes: head.clone(), dropped: false });
+                    file.unsynced.push(CachedWrite {
+                        nth,
+                        incarnation,
+                        offset: 0,
+                        bytes: head.clone(),
+                        dropped: false,
+                    });
                 }
                 self.remove_unsynced(*old, (nth, incarnation));
             }
             DiskAction::Write { file, writes } => {
                 let Some(file) = self.find(*file) else { return };
                 for (offset, bytes) in writes.iter().take(made) {
-                    let write = Unsynced { nth, incarnation, offset: *offset, bytes: bytes.clone(), dropped: false };
+                    let write = CachedWrite { nth, incarnation, offset: *offset, bytes: bytes.clone(), dropped: false };
                     file.unsynced.push(write);
                 }
             }
@@ -375,13 +391,13 @@ impl SimDisk {
     }
 
     /// Creates an empty file, replacing any of the same name.
-    fn put_file(&mut self, id: FileId, size: u64, entry: Entry) -> &mut File {
+    fn put_file(&mut self, id: FileId, size: u64, entry: DirEntry) -> &mut File {
         self.put(File { id, entry, size, image: Extents::default(), unsynced: Vec::new(), latent: Vec::new() })
     }
 
     /// Gives the contents of `old` to a new name. The two share their blocks, so a sync of one is a sync of the other.
     /// If part of `old` is unreadable, the new file starts empty.
-    fn put_again(&mut self, id: FileId, old: FileId, entry: Entry) -> &mut File {
+    fn reuse_file(&mut self, id: FileId, old: FileId, entry: DirEntry) -> &mut File {
         let mut file = self.find(old).expect("only files that were created are used again").clone();
         if !file.latent.is_empty() {
             return self.put_file(id, file.size, entry);
@@ -393,7 +409,7 @@ impl SimDisk {
     }
 
     fn put(&mut self, file: File) -> &mut File {
-        self.take_file(file.id);
+        self.remove_file(file.id);
         let position = self.files.partition_point(|other| other.id < file.id);
         self.files.insert(position, file);
         &mut self.files[position]
@@ -403,26 +419,26 @@ impl SimDisk {
     fn remove_unsynced(&mut self, id: FileId, (nth, incarnation): (u32, u32)) {
         let Some(file) = self.find(id) else { return };
         match file.entry {
-            Entry::Durable | Entry::Gone { .. } => file.entry = Entry::Gone { nth, incarnation },
-            Entry::Fresh { .. } => self.take_file(id),
+            DirEntry::Durable | DirEntry::Removed { .. } => file.entry = DirEntry::Removed { nth, incarnation },
+            DirEntry::Created { .. } => self.remove_file(id),
         }
     }
 
-    fn take_file(&mut self, id: FileId) {
+    fn remove_file(&mut self, id: FileId) {
         self.files.retain(|file| file.id != id);
     }
 
     /// Makes every entry of the directory that holds `of` durable.
     fn sync_directory(&mut self, of: FileId) {
         let same = |id: FileId| std::mem::discriminant(&id) == std::mem::discriminant(&of);
-        self.files.retain(|file| !(same(file.id) && matches!(file.entry, Entry::Gone { .. })));
+        self.files.retain(|file| !(same(file.id) && matches!(file.entry, DirEntry::Removed { .. })));
         for file in self.files.iter_mut().filter(|file| same(file.id)) {
-            file.entry = Entry::Durable;
+            file.entry = DirEntry::Durable;
         }
     }
 }
 
-impl Flight {
+impl PendingOp {
     /// The number of steps between which a process crash can fall.
     fn steps(&self) -> usize {
         match &self.action {
@@ -436,13 +452,13 @@ impl Flight {
 
 impl ReadDisk for SimDisk {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
-        let visible = self.files.iter().filter(|file| !matches!(file.entry, Entry::Gone { .. }));
+        let visible = self.files.iter().filter(|file| !matches!(file.entry, DirEntry::Removed { .. }));
         Ok(visible.map(|file| (file.id, file.length())).collect())
     }
 
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
         match self.files.iter().find(|candidate| candidate.id == file) {
-            Some(found) if !matches!(found.entry, Entry::Gone { .. }) => {
+            Some(found) if !matches!(found.entry, DirEntry::Removed { .. }) => {
                 let end = offset + length as u64;
                 let latent = found.latent.iter().any(|(from, to)| *from < end && offset < *to);
                 if latent { Err(DiskError::Io) } else { Ok(found.read(offset, length)) }

@@ -2,7 +2,7 @@
 //!
 //! A line of the plan may stop the node between any two outputs; the remaining outputs are then never performed. A
 //! node's deadline takes at most two queue items: one for the end of the loop iteration and one for its timer.
-//! Deadlines mostly move back, so the timer may fire early; it is then rescheduled and does not count as an event.
+//! Deadlines are usually postponed, so the timer may fire early; it is then rescheduled and does not count as an event.
 
 use super::{
     Moment, World, callers,
@@ -23,18 +23,18 @@ use crate::{
     scenario::{EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
 use iosdb_core::{
-    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, LARGE, NodeId, Note, OpId, Output,
-    ReadDisk, Span, Time, Timer,
-    journal::ROOM_PAUSE,
+    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, LARGE_PAYLOAD_BYTES, NodeId, Note,
+    OpId, Output, ReadDisk, Span, Time, Timer,
+    journal::DISK_FULL_RETRY_INTERVAL,
     message::{ClientRequest, ClientResponse, LinkRefusal, PeerMessage, RequestKey},
 };
 use std::mem;
 
 /// The operation that creates the first segment of an incarnation.
-pub(super) const OPENING: OpId = OpId(1);
+pub(super) const FIRST_SEGMENT_OP: OpId = OpId(1);
 
 /// The time after which an operation on a blocked disk is tried again.
-const BLOCKED_PAUSE: Span = Span::millis(20);
+const BLOCKED_RETRY_INTERVAL: Span = Span::millis(20);
 
 impl World {
     /// Processes one item. This is the only place where events are counted.
@@ -44,53 +44,55 @@ impl World {
         }
         self.outcome.events += 1;
         let now = self.now();
-        self.fold(now.0 ^ item.word());
+        self.fold_digest(now.0 ^ item.word());
         if self.is_stuck(&item) {
-            return self.hold_up(item);
+            return self.hold_on_link(item);
         }
         match item {
             Scheduled::Deliver { from, to, .. } => {
                 self.network.arrived(from.0, to.0);
-                self.read(from.0, to, item);
+                self.enqueue_for_processor(from.0, to, item);
             }
-            Scheduled::Signal(signal) => self.take_signal(signal),
+            Scheduled::LaneSignal(signal) => self.on_lane_signal(signal),
             Scheduled::Processed { node } => self.processed(node.0),
-            Scheduled::Link { node, .. } => self.hand_in(node.0, item),
+            Scheduled::Link { node, .. } => self.deliver_to_member(node.0, item),
             Scheduled::Turn { node } | Scheduled::Timer { node } => {
                 if self.listener.is_some() {
                     self.trace(TraceEvent::Woken { node, turn: matches!(item, Scheduled::Turn { .. }) });
                 }
-                self.hand_in(node, item);
+                self.deliver_to_member(node, item);
             }
             Scheduled::DiskDone { node, op } => self.disk_done(node, op),
-            Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => self.hand_in(node.0, item),
-            Scheduled::Line { line, it } => self.act(line, it),
+            Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => {
+                self.deliver_to_member(node.0, item)
+            }
+            Scheduled::Line { line, it } => self.run_plan_line(line, it),
             Scheduled::Backup { node, request } => self.ask_for_backup(node, *request),
             Scheduled::Start { node, incarnation } => self.start_again(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.switch_fault(occurrence, begins),
             Scheduled::Request { .. }
-            | Scheduled::HungUp { .. }
+            | Scheduled::ClientClosed { .. }
             | Scheduled::Flow { .. }
             | Scheduled::Unreadable { .. }
             | Scheduled::Response { .. }
             | Scheduled::Connect { .. }
-            | Scheduled::ConnectAnswered { .. }
+            | Scheduled::ConnectResult { .. }
             | Scheduled::Broken { .. }
             | Scheduled::ClientTimer { .. }
             | Scheduled::Begin { .. }
             | Scheduled::Watch { .. }
             | Scheduled::Claim { .. }
             | Scheduled::Transfer { .. } => self.process_client_item(item),
-            Scheduled::Fresh { client } => self.begin_fresh(client),
+            Scheduled::Fresh { client } => self.begin_final_operation(client),
         }
     }
 
-    /// Whether an item is addressed to an earlier incarnation, or is a timer whose deadline has moved. Such items are
-    /// no events.
+    /// Whether an item is addressed to an earlier incarnation, or is a timer whose deadline has moved. Such items do
+    /// not count as events.
     fn is_stale(&mut self, item: &Scheduled) -> bool {
         let alive = |world: &World, (node, incarnation): (NodeId, IncarnationNumber)| {
             let process = &world.processes[usize::from(node.0)];
-            process.runs() && process.incarnation == incarnation
+            process.is_running() && process.incarnation == incarnation
         };
         match item {
             Scheduled::DiskDone { node, .. }
@@ -125,12 +127,12 @@ impl World {
     }
 
     /// Passes an input to a member, or queues it if the member is paused. It is dropped if the member is down.
-    pub(super) fn hand_in(&mut self, to: NodeId, item: Scheduled) {
+    pub(super) fn deliver_to_member(&mut self, to: NodeId, item: Scheduled) {
         if self.listener.is_some() {
             self.trace_arrival(to, &item);
         }
         let process = &mut self.processes[usize::from(to.0)];
-        if !process.runs() {
+        if !process.is_running() {
             return;
         }
         if process.paused {
@@ -144,8 +146,8 @@ impl World {
         }
         let received = match &item {
             Scheduled::Deliver { from, message, .. } => {
-                if message_bytes(message) >= LARGE as u64 {
-                    self.availability.see_bulk(message);
+                if message_bytes(message) >= LARGE_PAYLOAD_BYTES as u64 {
+                    self.availability.observe_bulk(message);
                     if self.resources.are_finite {
                         self.availability.transferred(to, self.queue.now());
                     }
@@ -155,11 +157,11 @@ impl World {
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
                 self.outcome.marks.saw_request(request);
-                self.check(|ghost| ghost.asked(to, connection, request));
-                self.availability.asked(to, connection, request, self.queue.now());
+                self.check(|ghost| ghost.received_request(to, connection, request));
+                self.availability.on_request(to, connection, request, self.queue.now());
                 Some((request_key(request).subject, None))
             }
-            Scheduled::HungUp { connection, .. } | Scheduled::Unreadable { connection, .. } => {
+            Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 self.availability.closed(to, *connection);
                 None
             }
@@ -168,7 +170,7 @@ impl World {
         let Some(input) = item.into_input() else { return };
         match received {
             Some((subject, from)) => self.receive(to, subject, from, input),
-            None => self.feed(to, input, None),
+            None => self.step_node(to, input, None),
         }
     }
 
@@ -180,30 +182,30 @@ impl World {
         }
         let event = ProtocolEvent { kind: EventKind::Receives(kind), node: to, view, index, peer };
         if self.trigger(&event, true) {
-            self.feed(to, input, Some(event));
+            self.step_node(to, input, Some(event));
         }
     }
 
     /// A link goes up or down. If a peer comes up with a new incarnation, the link to the old one goes down first.
     fn link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
-        let known = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
-        let before = *known;
+        let current = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
+        let before = *current;
         if up && before == Some(incarnation) || !up && before != Some(incarnation) {
             return;
         }
-        *known = up.then_some(incarnation);
+        *current = up.then_some(incarnation);
         self.reset_lane(node, peer);
         if self.listener.is_some() {
             self.trace(TraceEvent::Link { node, peer, up });
         }
         if up && before.is_some() {
-            self.feed(node, Input::Link { peer, up: false }, None);
+            self.step_node(node, Input::Link { peer, up: false }, None);
         }
-        self.feed(node, Input::Link { peer, up }, None);
+        self.step_node(node, Input::Link { peer, up }, None);
     }
 
-    /// Runs one step of a node and performs its outputs. `taken` is the event that corresponds to the input.
-    pub(super) fn feed(&mut self, id: NodeId, input: Input, taken: Option<ProtocolEvent>) {
+    /// Runs one step of a node and performs its outputs. `input_event` is the event that corresponds to the input.
+    pub(super) fn step_node(&mut self, id: NodeId, input: Input, input_event: Option<ProtocolEvent>) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
@@ -216,19 +218,19 @@ impl World {
         }
         node.step(local, callers::identify(input), &mut outputs);
         let origin = node.origin();
-        self.fold(outputs.len() as u64);
-        self.see_start(origin);
+        self.fold_digest(outputs.len() as u64);
+        self.observe_start(origin);
         if !origin.is_waiting() {
             self.record_changes(id);
         }
-        let mut goes_on = taken.is_none_or(|event| self.trigger(&event, false));
+        let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut left = outputs.len();
         for output in outputs.drain(..) {
-            if !goes_on {
+            if !is_alive {
                 break;
             }
             left -= 1;
-            goes_on = self.perform(id, incarnation, output) && self.is_alive(id, incarnation);
+            is_alive = self.perform(id, incarnation, output) && self.is_alive(id, incarnation);
         }
         if left > 0 {
             self.outcome.counters.count(Counter::CrashesMidStep);
@@ -245,7 +247,7 @@ impl World {
 
     fn is_alive(&self, id: NodeId, incarnation: IncarnationNumber) -> bool {
         let process = &self.processes[usize::from(id.0)];
-        process.runs() && process.incarnation == incarnation
+        process.is_running() && process.incarnation == incarnation
     }
 
     /// Triggers the lines that wait for this event. Returns whether the node has survived them. Inlined because in
@@ -260,7 +262,7 @@ impl World {
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
         if before && self.recording.is_some() {
-            let state = if self.is_rehearsal() { None } else { self.abstract_state(event) };
+            let state = if self.is_recording_only() { None } else { self.abstract_state(event) };
             let number = self.moments.len();
             self.moments.push(Moment { time, number, event: *event, state });
         }
@@ -268,7 +270,7 @@ impl World {
         let incarnation = process.incarnation;
         for (line, trigger) in self.plan.trigger(event, process.leading.is_some(), before) {
             if trigger.delay == Span::ZERO {
-                self.act(line, Some(event.node));
+                self.run_plan_line(line, Some(event.node));
             } else {
                 let at = self.now() + trigger.delay;
                 self.queue.put(at, Class::Ready, Scheduled::Line { line, it: Some(event.node) });
@@ -284,7 +286,7 @@ impl World {
         if !broadcast && !self.trigger(&plain(EventKind::Outputs), true) {
             return false;
         }
-        let goes_on = match output {
+        let is_alive = match output {
             Output::Send { to, message } => {
                 let now = self.now();
                 self.check(|ghost| ghost.sent(now, id, to, &message));
@@ -318,7 +320,7 @@ impl World {
                 false
             }
         };
-        goes_on && self.trigger(&plain(EventKind::Outputs), false)
+        is_alive && self.trigger(&plain(EventKind::Outputs), false)
     }
 
     /// Sends a message to each receiver. A crash may fall between any two of them.
@@ -327,7 +329,7 @@ impl World {
         self.mark_message(&message);
         let Subject { kind, view, index } = Subject::of(&message);
         let outputs = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
-        let Some(message) = self.encoded(message) else { return false };
+        let Some(message) = self.round_trip(message) else { return false };
         let key = MessageKey { subject: Subject { kind, view, index }, number: number_of(&message) };
         let mut next = to.next();
         let mut message = Some(message);
@@ -353,20 +355,20 @@ impl World {
             return self.send_bulk(from, to, key, message);
         }
         let leaves = self.departure((from.0, to.0), || message_bytes(&message));
-        self.travel(leaves, (from, to), key, message);
+        self.schedule_arrivals(leaves, (from, to), key, message);
     }
 
     /// Schedules the arrivals of a message that leaves its send buffer at the given time.
     #[inline]
-    pub(super) fn travel(
+    pub(super) fn schedule_arrivals(
         &mut self,
         leaves: Option<Time>,
         (from, to): (NodeId, NodeId),
         key: MessageKey,
         message: PeerMessage,
     ) {
-        let arrivals = self.launch(leaves, (from.0, to.0), key);
-        self.see_delay(from, to, arrivals);
+        let arrivals = self.send_on_link(leaves, (from.0, to.0), key);
+        self.observe_delay(from, to, arrivals);
         let subject = key.subject;
         let message_id = self.next_message_id();
         if self.listener.is_some() {
@@ -374,7 +376,7 @@ impl World {
         }
         if let Some(bits) = arrivals.damage {
             self.network.arrived(from.0, to.0);
-            self.refuse_damaged(&message, bits);
+            self.check_damaged_frame(&message, bits);
             let at = arrivals.iter().next().expect("a damaged message arrives exactly once");
             return self.break_link(at, from, to, bits);
         }
@@ -389,7 +391,7 @@ impl World {
 
     /// Decides the outcome of a message that leaves its send buffer at the given time, unless it did not fit in.
     #[inline]
-    pub(super) fn launch(&mut self, leaves: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
+    pub(super) fn send_on_link(&mut self, leaves: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
         leaves.map_or(Arrivals::FULL, |leaves| self.network.send(leaves, link, key, counters, used))
     }
@@ -412,17 +414,20 @@ impl World {
         self.mark_answer(&response);
         self.check_answer(id, connection, &response);
         if connection == OPERATOR {
-            self.see_operator_answer(id, &response);
+            self.on_operator_response(id, &response);
         }
-        let Some(response) = self.encoded(response) else { return false };
+        let Some(response) = self.round_trip(response) else { return false };
         let position = connection.0 as usize;
-        let known =
-            self.connections.get(position).filter(|known| known.node == (id, incarnation) && !known.closed).copied();
-        if let Some(known) = known {
-            let client = self.scenario.cluster.nodes + known.client.0;
+        let current = self
+            .connections
+            .get(position)
+            .filter(|current| current.node == (id, incarnation) && !current.closed)
+            .copied();
+        if let Some(current) = current {
+            let client = self.scenario.cluster.nodes + current.client.0;
             let key = MessageKey { subject, number: connection.0 };
             let leaves = self.departure((id.0, client), || response_bytes(&response));
-            let arrivals = self.launch(leaves, (id.0, client), key);
+            let arrivals = self.send_on_link(leaves, (id.0, client), key);
             let message_id = self.next_message_id();
             if self.listener.is_some() {
                 self.trace_sent(message_id, (id.0, client), subject, arrivals, response.to_string());
@@ -431,7 +436,7 @@ impl World {
             if let Some(time) = arrivals.iter().next() {
                 let item = match arrivals.damage {
                     Some(bits) => {
-                        self.refuse_damaged(&response, bits);
+                        self.check_damaged_frame(&response, bits);
                         Scheduled::Unreadable { connection, by_client: true }
                     }
                     None => Scheduled::Response { connection, message_id, response },
@@ -447,11 +452,11 @@ impl World {
         let node = u64::from(id.0);
         let nth = self.processes[usize::from(id.0)].disk.next_operation();
         let disk = &self.scenario.disk;
-        let words = [node, u64::from(incarnation), op.0];
-        let mut takes = self.choose.span(disk.latency, Stream::DiskLatency, &words);
+        let rng_key = [node, u64::from(incarnation), op.0];
+        let mut takes = self.choose.span(disk.latency, Stream::DiskLatency, &rng_key);
         takes = takes + self.processes[usize::from(id.0)].impairment.slow_disk;
         if !self.is_healed(id) {
-            if self.choose.chance(disk.slow, Stream::DiskSlow, &words) {
+            if self.choose.chance(disk.slow, Stream::DiskSlow, &rng_key) {
                 takes =
                     takes + self.choose.span(disk.slow_by, Stream::DiskSlow, &[node, u64::from(incarnation), op.0, 1]);
                 self.outcome.counters.count(Counter::DiskSlow);
@@ -460,7 +465,7 @@ impl World {
                 takes = exactly;
             }
         }
-        self.see_latency(id, takes);
+        self.observe_disk_latency(id, takes);
         if self.listener.is_some() {
             self.trace_write(id, incarnation, op, &action);
         }
@@ -472,38 +477,43 @@ impl World {
 
     /// The scenario's override for a node's `nth` disk operation, if there is one.
     pub(super) fn sync_override(&mut self, id: NodeId, nth: u32) -> Option<SyncEffect> {
-        let overridden = |over: &Override| match over {
+        let overridden = |entry: &Override| match entry {
             Override::Sync { node, nth: this, effect } if *node == id && *this == nth => Some(*effect),
             _ => None,
         };
-        let position = self.scenario.overrides.iter().position(|over| overridden(over).is_some())?;
+        let position = self.scenario.overrides.iter().position(|entry| overridden(entry).is_some())?;
         self.outcome.used[position] = true;
         overridden(&self.scenario.overrides[position])
     }
 
-    /// A disk operation ends. Its writes are durable whether or not the node lives to learn it.
+    /// A disk operation ends. Its writes are durable whether or not the node survives to be notified.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
-        let names = choose.chance(500_000, Stream::Names, &[u64::from(id.0), u64::from(incarnation), op.0]);
+        let entries_need_space =
+            choose.chance(500_000, Stream::Names, &[u64::from(id.0), u64::from(incarnation), op.0]);
         let process = &mut self.processes[usize::from(id.0)];
         if process.impairment.blocked && !process.disk.is_read(op) {
-            self.queue.put(now + BLOCKED_PAUSE, Class::Ready, Scheduled::DiskDone { node: (id, incarnation), op });
+            self.queue.put(
+                now + BLOCKED_RETRY_INTERVAL,
+                Class::Ready,
+                Scheduled::DiskDone { node: (id, incarnation), op },
+            );
             return;
         }
-        let (action, next, error) = if let Some(back) = process.impairment.failing.take() {
+        let (action, next, error) = if let Some(restart_after) = process.impairment.failing.take() {
             let (action, next) = process.disk.fail(op);
             // A failed read does not stop the node.
             if !matches!(action, DiskAction::Read { .. }) {
-                process.failed = Some(back);
+                process.failed = Some(restart_after);
             }
             self.outcome.counters.count(Counter::DiskErrors);
             (action, next, Some(DiskError::Io))
-        } else if process.impairment.full && process.disk.wants_room(op, names) {
-            let (action, next) = process.disk.cut_short(op, |unsynced, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_words(id, unsynced)) as usize
+        } else if process.impairment.full && process.disk.needs_space(op, entries_need_space) {
+            let (action, next) = process.disk.fail_out_of_space(op, |unsynced, steps| {
+                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
-            // The member asks for room again after a pause, although there may be some sooner.
-            self.availability.disturb(id, now + ROOM_PAUSE);
+            // The member retries after a pause, even if space is available sooner.
+            self.availability.disturb(id, now + DISK_FULL_RETRY_INTERVAL);
             (action, next, Some(DiskError::Full))
         } else {
             let (action, next) = process.disk.complete(op);
@@ -535,9 +545,9 @@ impl World {
         if !self.trigger(&syncs, true) {
             return;
         }
-        self.hand_in(id, Scheduled::DiskReported { node: (id, incarnation), op, result });
+        self.deliver_to_member(id, Scheduled::DiskReported { node: (id, incarnation), op, result });
         if repairs && self.is_alive(id, incarnation) {
-            self.see_repair(id);
+            self.observe_repair(id);
         }
         if self.is_alive(id, incarnation) {
             self.trigger(&syncs, false);
@@ -553,19 +563,21 @@ impl World {
         }
         let failed = self.processes[usize::from(id.0)].failed.take();
         match (fault, failed) {
-            (Fault::Disk { .. }, Some(back)) => {
+            (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
                 // A paused node may learn of an error of the safety phase when it resumes in the liveness phase.
-                let back = back.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
-                self.stop(id, false, back);
+                let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
+                self.stop(id, false, restart_after);
             }
-            (Fault::Refused { why: LinkRefusal::Incarnation, .. }, _) if self.is_old_copy(id) => self.turn_away(id),
+            (Fault::Refused { why: LinkRefusal::Incarnation, .. }, _) if self.is_old_copy(id) => {
+                self.reject_old_copy(id)
+            }
             // The others have not noticed yet that its predecessor is gone.
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
             }
             (Fault::Removed { epoch }, _) => self.leave(id, *epoch),
-            // Nothing shows a leader which side is wrong, unless a majority agrees with it.
+            // A leader cannot tell which hash is wrong, unless a majority agrees with it.
             (Fault::State { .. }, _) if self.leads_miscounting(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }
@@ -615,7 +627,7 @@ impl World {
         }
         self.count_note(note);
         self.mark_note(id, note);
-        self.verify_note(id, note);
+        self.check_overload_note(id, note);
         self.check(|ghost| ghost.note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {
             self.check_recovery_window(id, *index);
@@ -623,23 +635,23 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         match note {
             Note::Leading { view, .. } => process.leading = Some(*view),
-            Note::Verified { peer, incarnation } => process.met[usize::from(peer.0)] = *incarnation,
+            Note::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
             Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
             Note::Accepted { view, index, .. } => self.budget.acknowledged(id, *view, *index),
             Note::Applied { index, digest, state_hash, .. } => {
                 self.availability.executed(id, *digest, now);
-                self.fold(index.0 ^ *state_hash);
+                self.fold_digest(index.0 ^ *state_hash);
             }
             Note::SnapshotTaken { index, state_hash } | Note::Installed { index, state_hash } => {
-                self.fold(index.0 ^ *state_hash);
+                self.fold_digest(index.0 ^ *state_hash);
             }
             _ => {}
         }
         event.is_none_or(|event| self.trigger(&event, false))
     }
 
-    /// The key under which the outcome of an interrupted write is drawn.
-    pub(super) fn unsynced_words(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
+    /// The random key for the outcome of an interrupted write.
+    pub(super) fn unsynced_key(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
         let file = match unsynced.file {
             iosdb_core::FileId::Identity => 0,
             iosdb_core::FileId::Segment(number) => number + 1,
@@ -671,7 +683,7 @@ fn number_of(message: &PeerMessage) -> u64 {
     }
 }
 
-/// The key under which the outcome of a client's request is drawn.
+/// The random key for the delivery of a client's request.
 pub(super) fn request_key(request: &ClientRequest) -> MessageKey {
     let number = match request.key() {
         RequestKey::Write(_, sequence) => sequence.0,

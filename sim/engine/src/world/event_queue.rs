@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_come_by_time_then_class_then_order_of_arrival() {
+    fn items_are_ordered_by_time_class_and_insertion() {
         let mut queue = EventQueue::default();
         queue.put(Time(5), Class::Turn, "turn");
         queue.put(Time(5), Class::Ready, "first");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_item_never_comes_and_its_slot_is_not_mistaken_for_the_next() {
+    fn cancelled_item_is_skipped_and_its_handle_stays_invalid() {
         let mut queue = EventQueue::default();
         let gone = queue.put(Time(1), Class::Ready, "gone");
         assert_eq!(queue.cancel(gone), Some("gone"));

@@ -57,9 +57,9 @@ impl Extents {
 mod tests {
     use super::*;
 
-    /// Compares with a plain array for every way in which a later write can overlap, touch or miss an earlier one.
+    /// Compares with a plain array forevery way in which a later write can overlap, touch or miss an earlier one.
     #[test]
-    fn later_bytes_replace_earlier_ones_wherever_they_lie() {
+    fn later_writes_overwrite_earlier_ones() {
         const SIZE: usize = 7;
         let ranges = || (0..SIZE).flat_map(|from| (from..=SIZE).map(move |to| from..to));
         for (first, second, third) in ranges().flat_map(|a| {

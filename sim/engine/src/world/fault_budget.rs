@@ -21,10 +21,10 @@
 //!
 //! 4. *A whole disk only outside the core, and only once the cluster is bootstrapped.* A member with an emptied disk
 //!    never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum finds an intact copy
-//!    without it. Bootstrapping needs all first members, so without the second condition the cluster could never be bootstrapped.
-//!    An empty disk may join in its place. It votes only in a later epoch, and holds everything from before that epoch.
+//!    without it. Bootstrapping needs all initial members, so it could never finish without the second condition. An
+//!    empty disk may join in its place. It votes only in a later epoch, and holds everything from before that epoch.
 //!
-//! 5. *A lying disk only where another member still knows.* Nobody can detect that a disk which reported false syncs
+//! 5. *A lying disk only if an honest disk keeps the data.* Nobody can detect that a disk which reported false syncs
 //!    has lost data. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose disk
 //!    never lied: that member still has every acceptance and every promise that lying disks forgot. For the same reason
 //!    the other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie
@@ -32,17 +32,17 @@
 //!    durable, because the next incarnation must not use the same number (H14). It is not allowed if the node has
 //!    promised a view of its own in this incarnation, because it could lead that view again.
 //!
-//! 6. *An old copy only where it goes unnoticed, or where everybody notices.* A copy taken in the latest incarnation is
-//!    equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never used.
-//!    An older copy leads to an incarnation number that was used before. The member's votes would count with peers that
-//!    do not know this, and one peer that knows does not undo them. Therefore every other running member must have met
-//!    a later incarnation than the one that begins, and a member that starts while the restored one is up, and
-//!    therefore remembers no incarnations, must find it without power. The restored member then hears from every peer
-//!    that it is outdated and never votes again, so it is a disk of rule 4. It must not form a phase 1 quorum alone,
-//!    because then it would not ask any peer before it serves a read.
+//! 6. *An old copy only if no peer or every peer detects it.* A copy taken in the latest incarnation is equivalent to
+//!    the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never used. An older copy
+//!    leads to an incarnation number that was used before. The member's votes would count with peers that do not know
+//!    this, and one peer that knows does not undo them. Therefore every other running member must have seen a later
+//!    incarnation than the one that begins, and a member that starts while the restored one is up, and therefore
+//!    remembers no incarnations, must find it without power. The restored member then hears from every peer that it is
+//!    outdated and never votes again, so it is a disk of rule 4. It must not form a phase 1 quorum alone, because then
+//!    it would not ask any peer before it serves a read.
 //!
-//! 7. *Other members only if the rules above hold for them.* The core, and its clean disks, contain both quorums of
-//!    every configuration that an operator asks for. A configuration stops to count when one of its members has left,
+//! 7. *A membership change only if the rules above still hold.* The core, and its clean disks, contain both quorums of
+//!    every configuration that an operator asks for. A configuration stops counting when one of its members has left,
 //!    because then a phase 2 quorum of a later one holds everything that it has decided.
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Unreadable damage covers whole sectors with everything in
@@ -53,7 +53,7 @@
 //! knows what it lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nothing false
-//! may be served, but nodes may refuse to start and the cluster may stand still for ever.
+//! may be served, but nodes may refuse to start and the cluster may stall forever.
 //!
 //! Rot affects durable bytes only. Crashes decide about data in the page cache.
 
@@ -66,7 +66,7 @@ use crate::{
 };
 use iosdb_core::{
     Configuration, Digest, DiskAction, FileId, Index, NodeId, NodeSet, Seal, View,
-    journal::{Fact, Recovered, Witness},
+    journal::{DurabilityTracker, Fact, Recovered},
 };
 
 /// Size of an identity slot in bytes.
@@ -74,19 +74,19 @@ const IDENTITY_SLOT: u64 = 4096;
 /// Number of identity slots.
 const IDENTITY_SLOTS: u64 = 6;
 
-/// Which copies of which records are still intact, for every disk.
+/// Which copies of which records are still intact, forevery disk.
 #[derive(Debug, Default)]
 pub struct FaultBudget {
-    /// One with each quorum system that the cluster may have.
+    /// One configuration for each quorum system that the cluster may have.
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
     changes: bool,
-    /// The machines of the core that have a disk of the cluster, and all of them.
+    /// The core machines that have a disk of the cluster. `core_machines` includes those without one.
     core: NodeSet,
-    healing: NodeSet,
+    core_machines: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
-    spent: NodeSet,
-    /// Those of them whose disk was damaged after their latest start, so that they do not know it yet.
+    damaged: NodeSet,
+    /// Nodes whose disk was damaged after their latest start, so that they have not detected it yet.
     unnoticed: NodeSet,
     /// Nodes whose disk was damaged and is clean again.
     repaired: NodeSet,
@@ -94,7 +94,7 @@ pub struct FaultBudget {
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
     liars: NodeSet,
     /// Whether the plan contains rot, so that positions of records must be tracked.
-    charts: bool,
+    tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot.
     eager: bool,
     /// Whether rules 2 and 3 are off.
@@ -104,7 +104,7 @@ pub struct FaultBudget {
 /// The known state of one disk.
 #[derive(Clone, Debug, Default)]
 struct DiskState {
-    witness: Witness,
+    witness: DurabilityTracker,
     records: Vec<RecordLocation>,
     /// Offsets of identity slots that have rotted.
     identity: Vec<u64>,
@@ -113,11 +113,11 @@ struct DiskState {
     /// The index of the latest snapshot.
     snapshot: Option<Index>,
     /// While the disk lies: its state when the lie began.
-    truth: Option<Box<DiskState>>,
+    before_lie: Option<Box<DiskState>>,
     /// Its state when it was copied.
     copy: Option<Box<DiskState>>,
     /// Whether it was replaced by an old copy that the other members reject.
-    known: bool,
+    is_rejected: bool,
 }
 
 /// The position of a journal record.
@@ -138,35 +138,35 @@ struct RecordLocation {
 }
 
 /// Whether every two quorums that must intersect have a common member outside `liars`.
-pub fn spares_somebody(configuration: &Configuration, liars: NodeSet) -> bool {
+pub fn has_honest_intersection(configuration: &Configuration, liars: NodeSet) -> bool {
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
-    let apart = |replication: NodeSet| {
+    let is_unsafe = |phase2: NodeSet| {
         // The largest set whose only members in common with the quorum are liars.
-        let other = everyone.difference(replication.difference(liars));
-        quorums.has_phase2_quorum(replication) && quorums.has_phase1_quorum(other)
+        let other = everyone.difference(phase2.difference(liars));
+        quorums.has_phase2_quorum(phase2) && quorums.has_phase1_quorum(other)
     };
-    !everyone.subsets().any(apart)
+    !everyone.subsets().any(is_unsafe)
 }
 
 impl FaultBudget {
     /// Resets to the empty disks of a scenario.
     pub fn reset(&mut self, scenario: &Scenario) {
-        let charts = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
+        let tracks_records = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
         let eager = scenario.cluster.options.journal.seal == Seal::Eager;
         let configurations = scenario.configurations().expect("the scenario has been checked");
         let (machines, core) = (scenario.cluster.members(), scenario.core());
-        let healing: NodeSet = if core.is_empty() { &machines } else { &core }.iter().copied().collect();
+        let core_machines: NodeSet = if core.is_empty() { &machines } else { &core }.iter().copied().collect();
         let initial_members = configurations[0].quorums().members();
         let disks =
             machines.iter().map(|id| DiskState { wiped: !initial_members.contains(*id), ..DiskState::default() });
         *self = Self {
             changes: configurations.len() > 1,
             configurations,
-            core: healing.intersection(initial_members),
-            healing,
+            core: core_machines.intersection(initial_members),
+            core_machines,
             disks: disks.collect(),
-            charts,
+            tracks_records,
             eager,
             beyond: scenario.disk.beyond,
             ..Self::default()
@@ -176,20 +176,20 @@ impl FaultBudget {
     /// Applies rule 7 to a configuration that an operator wants. From now on the other rules take it into account.
     pub fn admit(&mut self, configuration: Configuration) -> bool {
         let quorums = configuration.quorums();
-        if self.configurations.iter().any(|known| known.quorums() == quorums) {
+        if self.configurations.iter().any(|is_rejected| is_rejected.quorums() == quorums) {
             return true;
         }
-        let clean = if self.beyond { self.core } else { self.core.difference(self.spent) };
+        let clean = if self.beyond { self.core } else { self.core.difference(self.damaged) };
         let is_admitted = quorums.has_phase1_quorum(clean)
             && quorums.has_phase2_quorum(clean)
-            && spares_somebody(&configuration, self.liars);
+            && has_honest_intersection(&configuration, self.liars);
         if is_admitted {
             self.configurations.push(configuration);
         }
         is_admitted
     }
 
-    /// Notes that a removed member has stopped.
+    /// Records that a removed member has stopped.
     pub fn removed(&mut self, id: NodeId) {
         self.core.remove(id);
         self.configurations.retain(|configuration| !configuration.members().contains(&id));
@@ -209,17 +209,17 @@ impl FaultBudget {
         self.core
     }
 
-    /// A member leaves the core for good, if the others contain a quorum of each phase. Returns whether it has left.
+    /// A member leaves the core permanently, if the others contain a quorum of each phase. Returns whether it has left.
     pub fn leave(&mut self, id: NodeId) -> bool {
-        let rest = self.core.without(id);
-        let leaves = self.has_phase1_quorum(rest) && self.has_phase2_quorum(rest);
+        let remaining = self.core.without(id);
+        let leaves = self.has_phase1_quorum(remaining) && self.has_phase2_quorum(remaining);
         if leaves {
-            self.core = rest;
+            self.core = remaining;
         }
         leaves
     }
 
-    /// Notes that an operation is durable. Returns the facts that have become durable with it.
+    /// Records that an operation is durable. Returns the facts that have become durable with it.
     pub fn durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
         let DiskState { witness, records, identity, snapshot, .. } = &mut self.disks[usize::from(id.0)];
         match action {
@@ -235,10 +235,10 @@ impl FaultBudget {
             }
             DiskAction::Write { .. } | DiskAction::Read { .. } => {}
         }
-        let charts = self.charts;
+        let tracks_records = self.tracks_records;
         let facts = witness.durable(action, |extent| {
-            if charts {
-                enter(records, action.file(), &extent.fact, (extent.offset, extent.length));
+            if tracks_records {
+                record_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
             }
         });
         for fact in &facts {
@@ -249,9 +249,9 @@ impl FaultBudget {
         facts
     }
 
-    /// Notes that a node reports its own acceptance as durable.
+    /// Records that a node reports its own acceptance as durable.
     pub fn acknowledged(&mut self, id: NodeId, view: View, index: Index) {
-        if self.charts && self.eager {
+        if self.tracks_records && self.eager {
             let mut records = self.disks[usize::from(id.0)].records.iter_mut().rev();
             if let Some(location) = records.find(|location| (location.view, location.index) == (view, index)) {
                 location.promised = true;
@@ -259,7 +259,7 @@ impl FaultBudget {
         }
     }
 
-    /// Notes that a node has read its disk. If recovery found nothing missing, everything that the node ever
+    /// Records that a node has read its disk. If recovery found nothing missing, everything that the node ever
     /// acknowledged is there or superseded, so its disk is clean again. Returns false if recovery found damage on a
     /// clean disk.
     pub fn opened(&mut self, id: NodeId, recovered: &Recovered) -> bool {
@@ -269,15 +269,15 @@ impl FaultBudget {
         if complete {
             self.clean(id);
         }
-        complete || self.beyond || self.spent.contains(id)
+        complete || self.beyond || self.damaged.contains(id)
     }
 
     /// Whether the disk of a node was damaged before its latest start, and is not repaired.
     pub fn is_repairing(&self, id: NodeId) -> bool {
-        self.spent.contains(id) && !self.unnoticed.contains(id)
+        self.damaged.contains(id) && !self.unnoticed.contains(id)
     }
 
-    /// Notes that a node reports its log and its state as complete, and that nothing waits for its disk.
+    /// Records that a node reports its log and its state as complete, and that nothing waits for its disk.
     pub fn reported_complete(&mut self, id: NodeId) {
         if !self.unnoticed.contains(id) {
             self.clean(id);
@@ -285,21 +285,21 @@ impl FaultBudget {
     }
 
     fn clean(&mut self, id: NodeId) {
-        if self.spent.contains(id) && !self.liars.contains(id) && !self.disks[usize::from(id.0)].known {
-            self.spent.remove(id);
+        if self.damaged.contains(id) && !self.liars.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
+            self.damaged.remove(id);
             self.repaired.insert(id);
         }
     }
 
     /// Whether the clean nodes contain a phase 1 quorum only together with nodes that have repaired their disk.
     pub fn relies_on_repairs(&self) -> bool {
-        let clean = self.core.difference(self.spent);
+        let clean = self.core.difference(self.damaged);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
     }
 
-    /// Notes damage to the disk of a node.
-    fn spend(&mut self, id: NodeId) {
-        self.spent.insert(id);
+    /// Records damage to the disk of a node.
+    fn mark_damaged(&mut self, id: NodeId) {
+        self.damaged.insert(id);
         self.unnoticed.insert(id);
     }
 
@@ -308,62 +308,63 @@ impl FaultBudget {
         self.beyond || bootstrapped && !self.core.contains(id)
     }
 
-    /// Notes that an empty disk joins the cluster.
+    /// Records that an empty disk joins the cluster.
     pub fn joins(&mut self, id: NodeId) {
-        self.core = self.core.with(id).intersection(self.healing);
+        self.core = self.core.with(id).intersection(self.core_machines);
         self.disks[usize::from(id.0)] = DiskState::default();
-        self.spend(id);
+        self.mark_damaged(id);
     }
 
-    /// Notes that a disk has lost everything.
+    /// Records that a disk has lost everything.
     pub fn wiped(&mut self, id: NodeId) {
-        let chart = &mut self.disks[usize::from(id.0)];
-        *chart = DiskState { wiped: true, copy: chart.copy.take(), ..DiskState::default() };
-        self.spend(id);
+        let disk = &mut self.disks[usize::from(id.0)];
+        *disk = DiskState { wiped: true, copy: disk.copy.take(), ..DiskState::default() };
+        self.mark_damaged(id);
     }
 
     /// The part of rule 5 that concerns quorums.
     pub fn may_forget(&self, id: NodeId) -> bool {
-        let spares = |configuration| spares_somebody(configuration, self.liars.with(id));
-        self.configurations.iter().all(spares) && (self.spent.is_empty() || self.leaves_a_clean_quorum(id))
+        let is_safe = |configuration| has_honest_intersection(configuration, self.liars.with(id));
+        self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.leaves_a_clean_quorum(id))
     }
 
-    /// Notes that a disk starts to lie.
+    /// Records that a disk starts to lie.
     pub fn lies(&mut self, id: NodeId) {
-        let chart = &mut self.disks[usize::from(id.0)];
-        chart.truth = Some(chart.aside());
+        let disk = &mut self.disks[usize::from(id.0)];
+        disk.before_lie = Some(disk.saved());
         self.liars.insert(id);
-        self.spent.insert(id);
+        self.damaged.insert(id);
     }
 
-    /// Notes the end of a lie. If `gone`, everything since its beginning is lost; otherwise everything has become
+    /// Records the end of a lie. If `is_lost`, everything since its beginning is lost; otherwise everything has become
     /// durable.
-    pub fn lied(&mut self, id: NodeId, gone: bool) {
-        let chart = &mut self.disks[usize::from(id.0)];
-        if let Some(truth) = chart.truth.take().filter(|_| gone) {
-            *chart = *truth;
+    pub fn lie_ended(&mut self, id: NodeId, is_lost: bool) {
+        let disk = &mut self.disks[usize::from(id.0)];
+        if let Some(before_lie) = disk.before_lie.take().filter(|_| is_lost) {
+            *disk = *before_lie;
         }
     }
 
-    /// Notes that a disk was copied.
+    /// Records that a disk was copied.
     pub fn copied(&mut self, id: NodeId) {
-        let chart = &mut self.disks[usize::from(id.0)];
-        chart.copy = Some(chart.aside());
+        let disk = &mut self.disks[usize::from(id.0)];
+        disk.copy = Some(disk.saved());
     }
 
     /// The part of rule 6 that concerns the restored member itself.
-    pub fn may_turn_away(&self, id: NodeId, bootstrapped: bool) -> bool {
+    pub fn may_reject_old_copy(&self, id: NodeId, bootstrapped: bool) -> bool {
         let is_one = |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
         self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_one)
     }
 
-    /// Notes that the copy has replaced the disk's contents, either `unseen` or to be rejected by the other members.
-    pub fn restored(&mut self, id: NodeId, unseen: bool) {
-        let chart = &mut self.disks[usize::from(id.0)];
-        *chart = *chart.copy.take().expect("there is a copy to restore");
-        chart.known = !unseen;
-        self.spent.insert(id);
-        if unseen {
+    /// Records that the copy has replaced the disk's contents, either `undetected` or to be rejected by the other
+    /// members.
+    pub fn restored(&mut self, id: NodeId, undetected: bool) {
+        let disk = &mut self.disks[usize::from(id.0)];
+        *disk = *disk.copy.take().expect("there is a copy to restore");
+        disk.is_rejected = !undetected;
+        self.damaged.insert(id);
+        if undetected {
             self.liars.insert(id);
         }
     }
@@ -371,8 +372,8 @@ impl FaultBudget {
     /// Whether a node may refuse to start: its disk is empty, or an old copy that was rejected, or more of its identity
     /// is damaged than rule 3 allows.
     pub fn may_refuse(&self, id: NodeId) -> bool {
-        let DiskState { wiped, known, identity, .. } = &self.disks[usize::from(id.0)];
-        *wiped || *known || identity.len() > 1
+        let DiskState { wiped, is_rejected, identity, .. } = &self.disks[usize::from(id.0)];
+        *wiped || *is_rejected || identity.len() > 1
     }
 
     /// Rule 2, assuming that `id` is damaged as well.
@@ -380,7 +381,7 @@ impl FaultBudget {
         if self.beyond {
             return true;
         }
-        let clean = self.core.difference(self.spent.with(id));
+        let clean = self.core.difference(self.damaged.with(id));
         self.has_phase1_quorum(clean) && (!self.changes || self.has_phase2_quorum(clean))
     }
 
@@ -392,66 +393,67 @@ impl FaultBudget {
         part: RotPart,
         index: Option<u64>,
         damage: Damage,
-    ) -> Choice {
-        let chart = &self.disks[usize::from(id.0)];
+    ) -> RotTarget {
+        let disk = &self.disks[usize::from(id.0)];
         // A rejected old copy must keep the record of its rejection.
-        if chart.truth.is_some() || chart.known {
-            return Choice::Forbidden;
+        if disk.before_lie.is_some() || disk.is_rejected {
+            return RotTarget::Forbidden;
         }
-        let words = [u64::from(id.0), part as u64, index.unwrap_or(0)];
+        let rng_key = [u64::from(id.0), part as u64, index.unwrap_or(0)];
         if part == RotPart::Identity {
-            if !chart.identity.is_empty() && !self.beyond {
-                return Choice::Forbidden;
+            if !disk.identity.is_empty() && !self.beyond {
+                return RotTarget::Forbidden;
             }
-            let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::Rot, &words) * IDENTITY_SLOT;
-            return Choice::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT));
+            let offset = choose.between(0, IDENTITY_SLOTS - 1, Stream::Rot, &rng_key) * IDENTITY_SLOT;
+            return RotTarget::Bytes(None, FileId::Identity, (offset, IDENTITY_SLOT));
         }
         if part == RotPart::Snapshot {
-            return match chart.snapshot {
-                None => Choice::Nothing,
-                Some(_) if !self.leaves_a_clean_quorum(id) => Choice::Forbidden,
-                Some(index) => Choice::Snapshot(FileId::Snapshot(index.0)),
+            return match disk.snapshot {
+                None => RotTarget::Nothing,
+                Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
+                Some(index) => RotTarget::Snapshot(FileId::Snapshot(index.0)),
             };
         }
         if part == RotPart::Segment {
-            let mut files: Vec<FileId> = chart.records.iter().map(|location| location.file).collect();
+            let mut files: Vec<FileId> = disk.records.iter().map(|location| location.file).collect();
             files.dedup();
             let last = (files.len() as u64).saturating_sub(1);
-            return match files.get(choose.between(0, last, Stream::Rot, &[words[0], words[1], last]) as usize) {
-                None => Choice::Nothing,
-                Some(_) if !self.leaves_a_clean_quorum(id) => Choice::Forbidden,
-                Some(file) => Choice::Segment(*file),
+            return match files.get(choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], last]) as usize) {
+                None => RotTarget::Nothing,
+                Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
+                Some(file) => RotTarget::Segment(*file),
             };
         }
-        let whole = |location: &RecordLocation| damage != Damage::Unreadable || !chart.has_nameless(location.file);
+        let whole =
+            |location: &RecordLocation| damage != Damage::Unreadable || !disk.has_undetectable_record(location.file);
         let fits = |location: &&(usize, &RecordLocation)| location.1.allows(part, damage) && whole(location.1);
-        let all: Vec<(usize, &RecordLocation)> = chart.records.iter().enumerate().collect();
+        let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
             Some(index) => all.iter().rev().find(|location| location.1.index == Index(index)).filter(fits),
             None => {
                 let fitting: Vec<&(usize, &RecordLocation)> = all.iter().filter(fits).collect();
                 let last = (fitting.len() as u64).saturating_sub(1);
-                let pick = choose.between(0, last, Stream::Rot, &[words[0], words[1], fitting.len() as u64]);
+                let pick = choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], fitting.len() as u64]);
                 fitting.get(pick as usize).copied()
             }
         };
         match found {
-            None => Choice::Nothing,
-            Some(_) if !self.leaves_a_clean_quorum(id) => Choice::Forbidden,
+            None => RotTarget::Nothing,
+            Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
             Some((at, location)) => {
                 let extent = if part == RotPart::Body {
                     location.body
                 } else {
                     location.slot.expect("a slot that fits is there")
                 };
-                Choice::Bytes(Some(*at), location.file, extent)
+                RotTarget::Bytes(Some(*at), location.file, extent)
             }
         }
     }
 
     /// Other bytes of the same kind in the same file as `of`: the victim of a misdirected write.
-    pub(super) fn elsewhere(
+    pub(super) fn misdirection_source(
         &self,
         choose: Chooser,
         id: NodeId,
@@ -477,8 +479,8 @@ impl FaultBudget {
         self.eager && record.is_some_and(|record| record + 1 == self.disks[usize::from(id.0)].records.len())
     }
 
-    /// Notes damage that has been done.
-    pub(super) fn rotted(
+    /// Records damage that has been done.
+    pub(super) fn record_rot(
         &mut self,
         id: NodeId,
         record: Option<usize>,
@@ -486,28 +488,28 @@ impl FaultBudget {
         damage: Damage,
         of: (FileId, u64, u64),
     ) {
-        let chart = &mut self.disks[usize::from(id.0)];
+        let disk = &mut self.disks[usize::from(id.0)];
         let (file, offset, length) = of;
         if damage == Damage::Unreadable {
             let overlaps = |(from, count): (u64, u64)| from < offset + length && offset < from + count;
-            for location in chart.records.iter_mut().filter(|location| location.file == file) {
+            for location in disk.records.iter_mut().filter(|location| location.file == file) {
                 location.body_rotten |= overlaps(location.body);
                 location.slot_rotten |= location.slot.is_some_and(overlaps);
             }
         }
         match record {
             None if part == RotPart::Segment => {
-                chart.records.retain(|location| location.file != file);
-                self.spend(id);
+                disk.records.retain(|location| location.file != file);
+                self.mark_damaged(id);
             }
-            None if part == RotPart::Snapshot => self.spend(id),
-            None => chart.identity.push(offset),
+            None if part == RotPart::Snapshot => self.mark_damaged(id),
+            None => disk.identity.push(offset),
             Some(at) => {
-                let location = &mut chart.records[at];
+                let location = &mut disk.records[at];
                 location.body_rotten |= part == RotPart::Body;
                 location.slot_rotten |= part == RotPart::Slot;
                 location.slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
-                self.spend(id);
+                self.mark_damaged(id);
             }
         }
     }
@@ -515,7 +517,7 @@ impl FaultBudget {
 
 /// The result of looking for bytes to damage.
 #[derive(Debug)]
-pub(super) enum Choice {
+pub(super) enum RotTarget {
     /// There are no bytes of the requested kind.
     Nothing,
     /// There are, but the rules forbid damaging them.
@@ -532,8 +534,8 @@ pub(super) enum Choice {
 pub(super) const SNAPSHOT_HEADER: u64 = 4096;
 pub(super) const SNAPSHOT_ROT: u64 = 64;
 
-/// Notes the position of a record or of its slot.
-fn enter(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
+/// Records the position of a record or of its slot.
+fn record_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
     let (view, index, digest) = match *fact {
         Fact::Accepted { view, index, digest } => (view, index, digest),
         Fact::Committed { index, digest } => (View::ZERO, index, digest),
@@ -565,12 +567,12 @@ fn enter(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (
 
 impl DiskState {
     /// A copy of the current state.
-    fn aside(&self) -> Box<DiskState> {
-        Box::new(DiskState { truth: None, copy: None, ..self.clone() })
+    fn saved(&self) -> Box<DiskState> {
+        Box::new(DiskState { before_lie: None, copy: None, ..self.clone() })
     }
 
     /// Whether damage to the body of any record of the file could go unnoticed.
-    fn has_nameless(&self, file: FileId) -> bool {
+    fn has_undetectable_record(&self, file: FileId) -> bool {
         self.records.iter().any(|location| location.file == file && !location.is_detectable())
     }
 }

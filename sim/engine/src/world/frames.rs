@@ -14,7 +14,7 @@ use std::fmt::Debug;
 
 impl World {
     /// In runs that encode, encodes and decodes a message and checks that it is unchanged.
-    pub(super) fn encoded<M: Framed + PartialEq + Debug>(&mut self, message: M) -> Option<M> {
+    pub(super) fn round_trip<M: Framed + PartialEq + Debug>(&mut self, message: M) -> Option<M> {
         let Some(encoder) = &mut self.encoder else { return Some(message) };
         self.outcome.checks.count(Oracle::Encoding);
         let decoded = encoder.encode(&message).and_then(|chunks| wire::decode_frame::<M>(&chunks.concat().into()));
@@ -38,16 +38,16 @@ impl World {
     }
 
     /// Damages an encoded copy of this message and checks that it does not decode.
-    pub(super) fn refuse_damaged<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
+    pub(super) fn check_damaged_frame<M: Framed + Debug>(&mut self, message: &M, bits: u64) {
         self.outcome.counters.count(Counter::FramesDamaged);
         let encoder = self.encoder.get_or_insert_default();
         let Ok(chunks) = encoder.encode(message) else { return };
         let mut frame = chunks.concat();
         damage(&mut frame, bits);
-        self.refuse::<M>(frame);
+        self.check_undecodable::<M>(frame);
     }
 
-    pub(super) fn refuse<M: Framed + Debug>(&mut self, frame: Vec<u8>) {
+    pub(super) fn check_undecodable<M: Framed + Debug>(&mut self, frame: Vec<u8>) {
         self.outcome.checks.count(Oracle::Encoding);
         if let Ok(message) = wire::decode_frame::<M>(&frame.into()) {
             self.report_violation(Oracle::Encoding, format!("a damaged frame was taken for {message:?}"));
@@ -58,7 +58,7 @@ impl World {
     pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
         let (from, to) = (incarnation(from), incarnation(to));
-        let notice = self.network.notice(to.0.0, from.0.0, bits);
+        let notice = self.network.notification_delay(to.0.0, from.0.0, bits);
         let again = at + notice + notice + Span::millis(1);
         self.availability.disturb_link(from.0, to.0, again);
         self.availability.disturb_link(to.0, from.0, again);

@@ -10,7 +10,7 @@ use iosdb_checker::{Verdict, check, check_with_witness};
 use std::collections::BTreeMap;
 
 /// Probability, per million, that a run is checked without the order of execution.
-const BLACK_BOX: u32 = 30_000;
+const BLACK_BOX_PPM: u32 = 30_000;
 
 impl World {
     /// Checks the history of a run that has no other violation.
@@ -19,7 +19,7 @@ impl World {
         if let Some(subject) = self.subject.clone() {
             return self.check_subject(&subject);
         }
-        let verdict = if self.choose.chance(BLACK_BOX, Stream::Sample, &[2]) {
+        let verdict = if self.choose.chance(BLACK_BOX_PPM, Stream::Sample, &[2]) {
             check(&self.history)
         } else {
             let executed = self.executed();
@@ -40,6 +40,6 @@ impl World {
         let keyed = self.records.iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
         let by_key: BTreeMap<_, usize> = keyed.collect();
         let order = self.ghost().order();
-        order.iter().filter_map(|taken| by_key.get(&(taken.session, taken.sequence)).copied()).collect()
+        order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied()).collect()
     }
 }

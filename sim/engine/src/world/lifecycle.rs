@@ -12,7 +12,7 @@ use crate::{
     choice::Stream,
     oracle::Oracle,
     outcome::Counter,
-    scenario::{End, SyncEffect, Target},
+    scenario::{Endpoint, SyncEffect, Target},
     subject::AnyService,
 };
 use iosdb_core::{Incarnation, Node, NodeConfig, NodeId, OpenError, Span, Time, journal::Recovered};
@@ -31,8 +31,8 @@ impl World {
         }
     }
 
-    /// Schedules an item, if it is ever to happen.
-    pub(super) fn later(&mut self, after: Option<Span>, item: Scheduled) {
+    /// Schedules an item after a delay. `None` means never.
+    pub(super) fn schedule_after(&mut self, after: Option<Span>, item: Scheduled) {
         if let Some(after) = after {
             let at = self.now() + after;
             self.queue.put(at, Class::Ready, item);
@@ -47,15 +47,15 @@ impl World {
         }
     }
 
-    pub(super) fn crash(&mut self, id: NodeId, power: bool, back: Option<Span>) -> bool {
-        if !self.processes[usize::from(id.0)].runs() {
+    pub(super) fn crash(&mut self, id: NodeId, power: bool, restart_after: Option<Span>) -> bool {
+        if !self.processes[usize::from(id.0)].is_running() {
             return false;
         }
         self.outcome.counters.count(if power { Counter::CrashesPower } else { Counter::CrashesProcess });
         if self.listener.is_some() {
             self.trace(TraceEvent::Crashed { node: id, power });
         }
-        self.stop(id, power, back);
+        self.stop(id, power, restart_after);
         true
     }
 
@@ -66,19 +66,21 @@ impl World {
         }
         match self.processes[usize::from(id.0)].stopping.take() {
             // Once its faults are over, a node always comes back.
-            Some(back) => self.stop(id, false, back.or_else(|| self.is_healed(id).then_some(Span::millis(10)))),
+            Some(restart_after) => {
+                self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))))
+            }
             None => self.report_violation(Oracle::Health, format!("{id} has shut down without being asked to")),
         }
     }
 
     /// Removes the node and keeps its disk. Peers and clients are notified if only the process died, but not if the
     /// machine lost power.
-    pub(super) fn stop(&mut self, id: NodeId, power: bool, back: Option<Span>) {
+    pub(super) fn stop(&mut self, id: NodeId, power: bool, restart_after: Option<Span>) {
         self.mark_death(id);
         let now = self.now();
         self.availability.stopped(id, now);
         self.free_resources(id);
-        self.see_stop();
+        self.observe_stop();
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
         (process.node, process.due) = (None, None);
@@ -88,7 +90,7 @@ impl World {
         process.links.fill(None);
         process.failed = None;
         process.stopping = None;
-        process.powerless = power;
+        process.is_powered_off = power;
         for handle in [process.turn.take(), process.timer.take().map(|(handle, _)| handle)].into_iter().flatten() {
             self.queue.cancel(handle);
         }
@@ -98,30 +100,30 @@ impl World {
             self.end_lie(id, false);
             let choose = self.choose;
             self.processes[usize::from(id.0)].disk.crash_process(|unsynced, steps| {
-                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_words(id, unsynced)) as usize
+                choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
             self.notify_peers(id, incarnation, false);
             self.break_connections((id, incarnation));
         }
-        self.later(back, Scheduled::Start { node: id, incarnation });
+        self.schedule_after(restart_after, Scheduled::Start { node: id, incarnation });
     }
 
     /// Decides the outcome of every unsynced write: by an override of the scenario, or by a keyed random choice.
     fn lose_power(&mut self, id: NodeId) {
-        let gone = self.end_lie(id, true);
+        let is_lost = self.end_lie(id, true);
         let (choose, chances) = (self.choose, self.scenario.disk.clone());
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
         let crash_damage = disk.crash_power(|unsynced| {
-            let words = Self::unsynced_words(id, unsynced);
-            let bits = choose.u64(Stream::Tear, &words);
+            let rng_key = Self::unsynced_key(id, unsynced);
+            let bits = choose.u64(Stream::Tear, &rng_key);
             match self.sync_override(id, unsynced.nth) {
                 Some(SyncEffect::Lost) => Persistence::Lost,
                 Some(SyncEffect::Kept) => Persistence::Kept,
                 Some(SyncEffect::Torn) => Persistence::Torn(bits),
                 Some(SyncEffect::Latency(_)) | None => {
-                    if choose.chance(chances.lost, Stream::WriteEffect, &words) {
+                    if choose.chance(chances.lost, Stream::WriteEffect, &rng_key) {
                         Persistence::Lost
-                    } else if choose.chance(chances.torn, Stream::Tear, &words) {
+                    } else if choose.chance(chances.torn, Stream::Tear, &rng_key) {
                         Persistence::Torn(bits.rotate_left(17))
                     } else {
                         Persistence::Kept
@@ -133,7 +135,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::PowerLost { node: id, crash_damage });
         }
-        if gone {
+        if is_lost {
             self.outcome.counters.count(Counter::SyncsForgotten);
             self.describe(id, || FaultText {
                 label: "disk forgets",
@@ -152,10 +154,10 @@ impl World {
     pub(super) fn start(&mut self, id: NodeId) -> bool {
         let now = self.now();
         let position = usize::from(id.0);
-        if self.processes[position].runs() {
+        if self.processes[position].is_running() {
             return false;
         }
-        self.withdraw_copies(id);
+        self.power_off_old_copies(id);
         self.availability.disturb(id, now);
         let before = (id, self.processes[position].incarnation);
         if before.1 > 0 {
@@ -165,16 +167,16 @@ impl World {
         }
         let process = &mut self.processes[position];
         process.incarnation += 1;
-        process.met.fill(Incarnation::default());
-        let words = [u64::from(id.0), u64::from(process.incarnation)];
-        if mem::replace(&mut process.powerless, false) {
+        process.peer_incarnations.fill(Incarnation::default());
+        let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
+        if mem::replace(&mut process.is_powered_off, false) {
             // A monotonic clock starts at an arbitrary value when its machine boots.
-            let local = self.choose.between(0, 1 << 50, Stream::Start, &words);
+            let local = self.choose.between(0, 1 << 50, Stream::Start, &rng_key);
             process.clock = Clock::new(now, Time(local), process.skew);
         }
-        process.clock.forget(now);
+        process.clock.on_process_start(now);
         let local = process.clock.read(now);
-        let seed = self.choose.u64(Stream::NodeSeed, &words);
+        let seed = self.choose.u64(Stream::NodeSeed, &rng_key);
         self.outcome.checks.count(Oracle::Health);
         let (opened, recovered) = self.open(id, local, seed);
         match (opened, recovered) {
@@ -215,10 +217,15 @@ impl World {
         let is_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
         let process = &mut self.processes[usize::from(id.0)];
-        let words = [u64::from(id.0), u64::from(process.incarnation)];
-        let is_older = is_older && self.choose.chance(500_000, Stream::Program, &words);
+        let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
+        let is_older = is_older && self.choose.chance(500_000, Stream::Program, &rng_key);
         let older = || {
-            self.choose.between(1, u64::from(iosdb_core::NEWEST_LEVEL) - 1, Stream::Program, &[words[0], words[1], 1])
+            self.choose.between(
+                1,
+                u64::from(iosdb_core::NEWEST_LEVEL) - 1,
+                Stream::Program,
+                &[rng_key[0], rng_key[1], 1],
+            )
         };
         process.level = if is_older { older() as u32 } else { iosdb_core::NEWEST_LEVEL };
         let mut recovered = None;
@@ -238,17 +245,17 @@ impl World {
         let now = self.now();
         for peer in 0..self.processes.len() {
             let other = &self.processes[peer];
-            if other.id == id || !other.runs() {
+            if other.id == id || !other.is_running() {
                 continue;
             }
             let (other, number) = ((other.id, other.incarnation), u64::from(incarnation) << 1 | u64::from(up));
             if !up && self.network.is_blocked(id.0, other.0.0) {
                 continue;
             }
-            let there = now + self.network.notice(id.0, other.0.0, number);
+            let there = now + self.network.notification_delay(id.0, other.0.0, number);
             self.queue.put(there, Class::Ready, Scheduled::Link { node: other, peer: (id, incarnation), up });
             if up {
-                let here = now + self.network.notice(other.0.0, id.0, number);
+                let here = now + self.network.notification_delay(other.0.0, id.0, number);
                 self.queue.put(here, Class::Ready, Scheduled::Link { node: (id, incarnation), peer: other, up });
             }
         }
@@ -264,48 +271,48 @@ impl World {
         self.mark_waking(id);
         self.availability.disturb(id, now);
         if self.listener.is_some() {
-            self.trace(TraceEvent::Resumed { end: End::Node(id) });
+            self.trace(TraceEvent::Resumed { end: Endpoint::Node(id) });
         }
         let process = &mut self.processes[usize::from(id.0)];
         for item in mem::take(&mut process.held) {
-            self.arrives_again(&item);
+            self.requeued(&item);
             self.queue.put(now, Class::Ready, item);
         }
         self.schedule(id);
         true
     }
 
-    pub(super) fn resume_client(&mut self, name: u8) {
+    pub(super) fn resume_client(&mut self, client_id: u8) {
         let now = self.now();
-        let client = &mut self.clients[usize::from(name)];
+        let client = &mut self.clients[usize::from(client_id)];
         let was_paused = mem::replace(&mut client.paused, false);
         if was_paused && self.listener.is_some() {
-            self.trace(TraceEvent::Resumed { end: End::Client(name) });
+            self.trace(TraceEvent::Resumed { end: Endpoint::Client(client_id) });
         }
-        let client = &mut self.clients[usize::from(name)];
+        let client = &mut self.clients[usize::from(client_id)];
         for item in mem::take(&mut client.held) {
-            self.arrives_again(&item);
+            self.requeued(&item);
             self.queue.put(now, Class::Ready, item);
         }
         if was_paused {
-            self.change_flow(name);
+            self.change_flow(client_id);
         }
-        self.schedule_client(name);
+        self.schedule_client(client_id);
     }
 
-    /// An item that waited for a paused receiver counts as under way on its link again.
-    fn arrives_again(&mut self, item: &Scheduled) {
+    /// An item that waited for a paused receiver counts as in flight on its link again.
+    fn requeued(&mut self, item: &Scheduled) {
         match item {
-            Scheduled::Deliver { from, to, .. } => self.network.arrives_again(from.0, to.0),
+            Scheduled::Deliver { from, to, .. } => self.network.requeued(from.0, to.0),
             Scheduled::Request { connection, .. }
-            | Scheduled::HungUp { connection, .. }
+            | Scheduled::ClientClosed { connection, .. }
             | Scheduled::Unreadable { connection, by_client: false } => {
                 let (client, node) = self.ends(*connection);
-                self.network.arrives_again(client, node);
+                self.network.requeued(client, node);
             }
             Scheduled::Response { connection, .. } | Scheduled::Unreadable { connection, by_client: true } => {
                 let (client, node) = self.ends(*connection);
-                self.network.arrives_again(node, client);
+                self.network.requeued(node, client);
             }
             _ => {}
         }

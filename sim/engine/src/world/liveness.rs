@@ -1,10 +1,10 @@
-//! The liveness phase: a core of nodes is healed for good, the rest stays broken, and everything must finish.
+//! The liveness phase: a core of nodes is healed permanently, the rest stays broken, and everything must finish.
 //!
 //! Healed means that the core's nodes run, that links among them deliver everything in order, and that their disks
 //! respond in the usual time. Nothing is required of the other members, but they are not silenced either: their
 //! messages, late or along half-cut links, must not keep the core from its work. Two things heal beyond the core.
 //! Client links heal for all members, because one of the others may lead, and a client must be able to reach the
-//! leader. And all members heal if the bootstrap of the cluster was interrupted, because bootstrap needs every first
+//! leader. And all members heal if the bootstrap of the cluster was interrupted, because bootstrap needs every initial
 //! member.
 //!
 //! At first clients are silent: the core must repair itself without them, and then loses one more member
@@ -12,9 +12,9 @@
 //! messages (`message_budget.rs`) and [`World::events_max`] events. Required in the second part:
 //! - Every operation begun before has ended.
 //! - Every client gets a new write and a new read *done*, and all events of its watches.
-//! - Every claim to the lock ends, and nothing is left of it.
+//! - Every claim to the lock ends, and its key is deleted.
 //! - All core nodes have executed everything that any of them had at that moment, unless the leader is outside the core
-//!   and may be cut off from part of it for ever. (The goal is fixed at that moment because keep-alives add new entries
+//!   and may be cut off from part of it forever. (The goal is fixed at that moment because keep-alives add new entries
 //!   all the time, so slower members would never catch up with the latest.)
 //! - Then clients fall silent, and without any further batch all core nodes must reach the same commit index and have
 //!   executed up to the same index.
@@ -31,29 +31,29 @@ use crate::{
 use iosdb_core::{Index, Node, NodeId, NodeSet, Span, Time, View};
 
 /// Operations that each client must complete after the core has healed: a write and a read.
-const FRESH: u8 = 2;
+const FINAL_OPERATIONS: u8 = 2;
 /// Bounds the number of events of a run, with an allowance for each simulated second, so that a message storm does not
 /// count as progress.
 const EVENTS_BASE: u64 = 2_000_000;
 const EVENTS_PER_SECOND: u64 = 1_000_000;
 /// The delay before a client retries an operation of this phase that was not done.
-const AGAIN: Span = Span::millis(20);
+const RETRY_DELAY: Span = Span::millis(20);
 
 impl World {
     /// The time of a phase is over. Returns false if the run has ended.
     pub(super) fn next_phase(&mut self) -> bool {
         match (self.phase, &self.scenario.liveness) {
             (Phase::Safety, Liveness::Off) => false,
-            (Phase::Safety, _) if self.is_rehearsal() => false,
+            (Phase::Safety, _) if self.is_recording_only() => false,
             (Phase::Safety, Liveness::Core { within, .. }) => {
                 self.outcome.checks.count(Oracle::Liveness);
                 self.phase = Phase::Silence(self.now() + *within);
-                self.check_here(World::read_too_early);
+                self.measure_check(World::read_unsealed_disks);
                 self.heal();
                 true
             }
             (Phase::Silence(_), _) => {
-                let why = self.unrepaired().unwrap_or_else(|| "it had no time".to_string());
+                let why = self.pending_repair().unwrap_or_else(|| "it had no time".to_string());
                 self.report_violation(
                     Oracle::Liveness,
                     format!("the healed core did not repair itself in time: {why}"),
@@ -70,9 +70,9 @@ impl World {
 
     fn heal(&mut self) {
         self.mark_healing();
-        self.healing = self.progress();
+        self.phase_start = self.progress();
         self.plan.clear();
-        // Behind a narrow link, a leader outside the core would set the pace for ever.
+        // Behind a throttled link, a leader outside the core would limit throughput forever.
         for process in &mut self.processes {
             (process.impairment.bandwidth, process.impairment.throughput) = (0, 0);
         }
@@ -89,12 +89,12 @@ impl World {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
         (self.phase, self.settled, self.goal) = (Phase::Liveness(self.now() + within), None, None);
-        self.healing = self.progress();
+        self.phase_start = self.progress();
         self.release_claims();
-        for name in 0..self.scenario.cluster.clients {
-            self.resume_client(name);
-            self.clients[usize::from(name)].fresh = FRESH;
-            self.begin_fresh(name);
+        for client_id in 0..self.scenario.cluster.clients {
+            self.resume_client(client_id);
+            self.clients[usize::from(client_id)].final_operations = FINAL_OPERATIONS;
+            self.begin_final_operation(client_id);
         }
     }
 
@@ -111,36 +111,36 @@ impl World {
             self.trace(TraceEvent::Healed { nodes });
         }
         self.healed = nodes;
-        self.network.heal_for_ever(nodes);
-        self.release();
+        self.network.heal_permanently(nodes);
+        self.release_unclogged();
         for id in nodes.iter() {
-            self.settle_clock(id);
+            self.heal_clock(id);
             self.block_disk(id, false);
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
-            if process.runs() && process.level < iosdb_core::NEWEST_LEVEL {
+            if process.is_running() && process.level < iosdb_core::NEWEST_LEVEL {
                 // The upgrade ends. Others may have raised the level already.
                 self.stop(id, false, None);
             }
-            if self.processes[usize::from(id.0)].runs() {
+            if self.processes[usize::from(id.0)].is_running() {
                 self.resume(id);
             } else {
                 self.start(id);
             }
         }
-        // Links whose news was lost to a partition come up like all others.
+        // Brings up links whose notification was lost in a partition.
         for id in nodes.iter() {
-            self.mend_links(id);
+            self.restore_links(id);
         }
     }
 
     /// Brings up the links of a healed node that are still down.
-    fn mend_links(&mut self, id: NodeId) {
+    fn restore_links(&mut self, id: NodeId) {
         let now = self.now();
         let incarnation = self.processes[usize::from(id.0)].incarnation;
         for peer in self.healed.without(id).iter() {
             let other = self.processes[usize::from(peer.0)].incarnation;
-            let at = now + self.network.notice(peer.0, id.0, u64::from(incarnation) << 1);
+            let at = now + self.network.notification_delay(peer.0, id.0, u64::from(incarnation) << 1);
             self.queue.put(
                 at,
                 Class::Ready,
@@ -150,46 +150,46 @@ impl World {
     }
 
     /// A client first submits a write and then a read of it.
-    pub(super) fn begin_fresh(&mut self, name: u8) {
+    pub(super) fn begin_final_operation(&mut self, client_id: u8) {
         if let Some(subject) = self.subject.clone() {
-            return self.submit_request(&subject, name, Origin::Fresh);
+            return self.submit_request(&subject, client_id, Origin::Fresh);
         }
-        let key = format!("fresh{name}").into_bytes();
-        let verb = if self.clients[usize::from(name)].fresh == FRESH {
-            let value = format!("fresh{}", self.clients[usize::from(name)].begun).into_bytes();
+        let key = format!("fresh{client_id}").into_bytes();
+        let verb = if self.clients[usize::from(client_id)].final_operations == FINAL_OPERATIONS {
+            let value = format!("fresh{}", self.clients[usize::from(client_id)].begun).into_bytes();
             Verb::Put(key, value)
         } else {
             Verb::Get(key)
         };
-        self.submit_operation(name, Operation::by_leader(vec![verb]), Origin::Fresh);
+        self.submit_operation(client_id, Operation::by_leader(vec![verb]), Origin::Fresh);
     }
 
     /// A liveness-phase operation has ended: schedules the next one, or a retry.
-    pub(super) fn fresh_ended(&mut self, name: u8, done: bool) {
-        let client = &mut self.clients[usize::from(name)];
-        client.fresh -= u8::from(done);
-        if client.fresh > 0 {
-            let at = self.now() + AGAIN;
-            self.queue.put(at, Class::Ready, Scheduled::Fresh { client: name });
+    pub(super) fn final_operation_ended(&mut self, client_id: u8, done: bool) {
+        let client = &mut self.clients[usize::from(client_id)];
+        client.final_operations -= u8::from(done);
+        if client.final_operations > 0 {
+            let at = self.now() + RETRY_DELAY;
+            self.queue.put(at, Class::Ready, Scheduled::Fresh { client: client_id });
         }
     }
 
     /// Whether everything required is done.
     pub(super) fn is_done(&mut self) -> bool {
-        // Asked after every event, so the quick questions come first.
-        let clients_done = self.clients.iter().all(|client| client.fresh == 0 && client.pending.is_empty());
-        clients_done && self.has_caught_up() && self.is_all_delivered() && self.is_level()
+        // Called after every event, so the cheap conditions come first.
+        let clients_done = self.clients.iter().all(|client| client.final_operations == 0 && client.pending.is_empty());
+        clients_done && self.has_caught_up() && self.is_all_delivered() && self.has_converged()
     }
 
-    /// Whether all events have reached the watches, and nothing is left of any claim. Once clients have fallen silent,
-    /// they take no events, and a late copy of a request may still change the store.
+    /// Whether all events have reached the watches, and all claims have ended. Once clients have fallen silent, they
+    /// take no events, and a late copy of a request may still change the store.
     fn is_all_delivered(&self) -> bool {
-        self.settled.is_some() || self.late_watchers().next().is_none() && self.unfinished_claims().is_none()
+        self.settled.is_some() || self.lagging_watchers().next().is_none() && self.unfinished_claims().is_none()
     }
 
     /// Whether all core members have the same commit index and have executed the same, some time after the clients'
     /// last message.
-    fn is_level(&mut self) -> bool {
+    fn has_converged(&mut self) -> bool {
         let now = self.now();
         let settled = match self.settled {
             Some(settled) => settled,
@@ -198,12 +198,12 @@ impl World {
         if now < settled {
             return false;
         }
-        let mut extents = self.core_extents();
-        let first = extents.next();
-        self.leader_is_cut_off() || extents.all(|extent| Some(extent) == first)
+        let mut indexes = self.core_indexes();
+        let first = indexes.next();
+        self.leader_is_cut_off() || indexes.all(|extent| Some(extent) == first)
     }
 
-    /// Stops all clients. Returns the time by which everything still under way must have finished.
+    /// Stops all clients. Returns the time by which everything still in flight must have finished.
     fn silence_clients(&mut self) -> Time {
         for client in &mut self.clients {
             client.paused = true;
@@ -219,14 +219,14 @@ impl World {
         self.leader_is_cut_off() || self.core_applied().all(|index| index >= goal)
     }
 
-    /// Whether the leader is outside the core, so that it may be cut off from part of it for ever.
+    /// Whether the leader is outside the core, so that it may be cut off from part of it forever.
     pub(super) fn leader_is_cut_off(&self) -> bool {
         let leader = self.resolve(Target::Leader, None);
         leader.is_some_and(|leader| !self.budget.core().contains(leader))
     }
 
     /// The commit index and the last executed index of each core member.
-    fn core_extents(&self) -> impl Iterator<Item = (Index, Index)> {
+    fn core_indexes(&self) -> impl Iterator<Item = (Index, Index)> {
         let extent = |node: &Node<AnyService>| (node.status().commit_index, node.applied());
         let core = self.budget.core();
         core.iter().map(move |id| self.processes[usize::from(id.0)].node.as_ref().map_or_else(Default::default, extent))
@@ -248,18 +248,21 @@ impl World {
         for client in &self.clients {
             let numbers: Vec<u32> = client.pending.iter().map(|position| self.records[*position].number).collect();
             if !numbers.is_empty() {
-                text.push_str(&format!(" c{} still waits for its operations {numbers:?};", client.name));
-            } else if client.fresh > 0 {
-                text.push_str(&format!(" c{} still has {} new operations to complete;", client.name, client.fresh));
+                text.push_str(&format!(" c{} still waits for its operations {numbers:?};", client.id));
+            } else if client.final_operations > 0 {
+                text.push_str(&format!(
+                    " c{} still has {} new operations to complete;",
+                    client.id, client.final_operations
+                ));
             }
         }
         if let Some(unfinished) = self.unfinished_claims() {
             text.push_str(&format!(" {unfinished};"));
         }
-        for name in self.late_watchers() {
-            text.push_str(&format!(" c{name} still lacks events of its watches;"));
+        for client_id in self.lagging_watchers() {
+            text.push_str(&format!(" c{client_id} still lacks events of its watches;"));
         }
-        let (commit_indexes, applied): (Vec<Index>, Vec<Index>) = self.core_extents().unzip();
+        let (commit_indexes, applied): (Vec<Index>, Vec<Index>) = self.core_indexes().unzip();
         text.push_str(&format!(
             " the core {} has executed {applied:?} with commit indexes {commit_indexes:?}",
             self.budget.core()

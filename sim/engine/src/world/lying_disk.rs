@@ -1,5 +1,4 @@
-//! Disks that lose data without a trace: disks that lie about syncs, and old copies of a data directory that are
-//! restored.
+//! Disks that lose data undetectably: disks that lie about syncs, and old copies of a data directory that are restored.
 //!
 //! ```text
 //! lie      syncs are reported but not performed; a power loss in this incarnation undoes everything since
@@ -8,7 +7,7 @@
 //! ```
 //! The expected behaviour depends on the knowledge of the other members, by rules 5 and 6 of the [fault
 //! budget](super::fault_budget). If the copy is of the latest incarnation, nothing reveals it, and the run continues as
-//! after a lie. If the others have met a later incarnation than the one that starts from the copy, they reject it: the
+//! after a lie. If the others have seen a later incarnation than the one that starts from the copy, they reject it: the
 //! member stops itself, is started again as a supervisor would do, and must refuse to open.
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
@@ -16,7 +15,7 @@ use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered};
 
 /// The delay after which a supervisor restarts a member.
-const AT_ONCE: Span = Span::millis(10);
+const RESTART_DELAY: Span = Span::millis(10);
 
 /// How a member's disk relates to the latest state that its peers know.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -27,7 +26,7 @@ pub enum DiskVersion {
     /// An old copy that the peers would reject.
     OldCopy,
     /// An old copy that the peers have rejected.
-    TurnedAway,
+    Rejected,
 }
 
 impl World {
@@ -41,7 +40,7 @@ impl World {
         }
         self.processes[usize::from(id.0)].disk.lie();
         self.budget.lies(id);
-        self.ghost().remember(id);
+        self.ghost().save_rollback_point(id);
         self.describe(id, || FaultText {
             label: "disk lies",
             trace: "disk begins to lie about its syncs".into(),
@@ -56,20 +55,20 @@ impl World {
         if !self.processes[position].disk.lies() {
             return false;
         }
-        let gone = power && !self.ghost().has_stood(id);
-        if !gone {
-            self.processes[position].disk.come_true();
+        let is_lost = power && !self.ghost().has_campaigned(id);
+        if !is_lost {
+            self.processes[position].disk.stop_lying();
         }
-        self.budget.lied(id, gone);
-        self.ghost().decide(id, gone);
-        gone
+        self.budget.lie_ended(id, is_lost);
+        self.ghost().resolve_rollback(id, is_lost);
+        is_lost
     }
 
     /// Copies a node's data directory while the node runs.
     pub(super) fn copy(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_to_remember(id) else { return false };
-        // Of a disk that has joined, nobody knows here which incarnations the others have met: a delayed `Hello` may be
-        // one of its predecessor.
+        // For a disk that has joined, the incarnations that its peers have seen are unknown: a delayed `Hello` may come
+        // from its predecessor.
         if !self.ghost().has_durable(id, incarnation) || self.has_joined(id) {
             return false;
         }
@@ -77,7 +76,7 @@ impl World {
         process.disk.copy();
         process.copied = Some(incarnation);
         self.budget.copied(id);
-        self.ghost().remember(id);
+        self.ghost().save_rollback_point(id);
         self.describe(id, || FaultText {
             label: "disk copied",
             trace: "disk is copied aside".into(),
@@ -98,28 +97,30 @@ impl World {
         let position = usize::from(id.0);
         let Process { copied, disk_version, .. } = &self.processes[position];
         let Some(copied) = copied.filter(|_| *disk_version == DiskVersion::Current) else { return false };
-        let unseen = self.ghost().has_durable(id, copied) && self.budget.may_forget(id) && !self.ghost().has_stood(id);
+        let undetected =
+            self.ghost().has_durable(id, copied) && self.budget.may_forget(id) && !self.ghost().has_campaigned(id);
         let next = Incarnation(copied.0 + 1);
-        let turned_away = self.budget.may_turn_away(id, self.is_bootstrapped()) && self.others_know_better(id, next);
-        if !unseen && !turned_away {
+        let is_rejected =
+            self.budget.may_reject_old_copy(id, self.is_bootstrapped()) && self.peers_saw_later_incarnation(id, next);
+        if !undetected && !is_rejected {
             self.outcome.counters.count(Counter::CopiesRefused);
             return false;
         }
-        if !self.crash(id, true, Some(AT_ONCE)) {
+        if !self.crash(id, true, Some(RESTART_DELAY)) {
             let incarnation = self.processes[position].incarnation;
-            self.later(Some(AT_ONCE), Scheduled::Start { node: id, incarnation });
+            self.schedule_after(Some(RESTART_DELAY), Scheduled::Start { node: id, incarnation });
         }
         self.break_links(id);
         let process = &mut self.processes[position];
         process.disk.restore();
         process.copied = None;
-        process.disk_version = if unseen { DiskVersion::Current } else { DiskVersion::OldCopy };
-        self.budget.restored(id, unseen);
-        self.ghost().decide(id, unseen);
-        if !unseen {
-            self.ghost().cast_out(id);
+        process.disk_version = if undetected { DiskVersion::Current } else { DiskVersion::OldCopy };
+        self.budget.restored(id, undetected);
+        self.ghost().resolve_rollback(id, undetected);
+        if !undetected {
+            self.ghost().mark_rejected(id);
         }
-        self.outcome.counters.count(if unseen { Counter::CopiesUnseen } else { Counter::CopiesKnown });
+        self.outcome.counters.count(if undetected { Counter::CopiesUnseen } else { Counter::CopiesKnown });
         self.describe(id, || FaultText {
             label: "old copy",
             trace: "disk holds an old copy".into(),
@@ -132,7 +133,7 @@ impl World {
     /// connections of its own.
     fn break_links(&mut self, id: NodeId) {
         let now = self.now();
-        for other in self.processes.iter().filter(|other| other.runs()) {
+        for other in self.processes.iter().filter(|other| other.is_running()) {
             if let Some(incarnation) = other.links[usize::from(id.0)] {
                 let (node, peer) = ((other.id, other.incarnation), (id, incarnation));
                 self.queue.put(now, Class::Ready, Scheduled::Link { node, peer, up: false });
@@ -146,16 +147,16 @@ impl World {
     }
 
     /// A member stops itself because its disk is an old copy, and is started again.
-    pub(super) fn turn_away(&mut self, id: NodeId) {
-        self.processes[usize::from(id.0)].disk_version = DiskVersion::TurnedAway;
+    pub(super) fn reject_old_copy(&mut self, id: NodeId) {
+        self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
         self.outcome.counters.count(Counter::CopiesTurnedAway);
-        self.stop(id, false, Some(AT_ONCE));
+        self.stop(id, false, Some(RESTART_DELAY));
     }
 
-    /// Whether every other running member has met a later incarnation of this one than `incarnation`.
-    fn others_know_better(&self, id: NodeId, incarnation: Incarnation) -> bool {
-        let mut others = self.processes.iter().filter(|other| other.id != id && other.runs());
-        others.all(|other| other.met[usize::from(id.0)] > incarnation)
+    /// Whether every other running member has seen a later incarnation of this one than `incarnation`.
+    fn peers_saw_later_incarnation(&self, id: NodeId, incarnation: Incarnation) -> bool {
+        let mut others = self.processes.iter().filter(|other| other.id != id && other.is_running());
+        others.all(|other| other.peer_incarnations[usize::from(id.0)] > incarnation)
     }
 
     /// Whether a node that has opened may run on its disk. On an old copy it may only run while every peer would reject
@@ -163,8 +164,8 @@ impl World {
     pub(super) fn may_run(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         match self.processes[usize::from(id.0)].disk_version {
             DiskVersion::Current => true,
-            DiskVersion::OldCopy => self.others_know_better(id, recovered.identity.incarnation),
-            DiskVersion::TurnedAway => {
+            DiskVersion::OldCopy => self.peers_saw_later_incarnation(id, recovered.identity.incarnation),
+            DiskVersion::Rejected => {
                 self.report_violation(
                     Oracle::Health,
                     format!("{id} opens an old copy that the others have turned away"),
@@ -181,7 +182,7 @@ impl World {
 
     /// A starting member remembers no incarnation of its peers, so every member that runs on an old copy loses power
     /// first.
-    pub(super) fn withdraw_copies(&mut self, from: NodeId) {
+    pub(super) fn power_off_old_copies(&mut self, from: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
             if id != from && self.is_old_copy(id) {

@@ -1,11 +1,11 @@
 //! The message budget of the liveness phase, in proportion to the work that was left.
 //!
 //! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a little to
-//! every other. The second is work: an index that a core member has yet to execute, a new index, a client operation,
-//! an entry in the gap that a new view leaves with `index_exclusivity`, an entry that is still in flight.
-//! Over 20,000 seeds the busiest run needed 1.1 messages per reason and member, and half of all runs needed 0.3 or
-//! fewer. A member that replies to every reply, or repeats a request that nobody can answer, exceeds any such budget
-//! even if everything gets done in the end.
+//! every other. The second is work: an index that a core member has yet to execute, a new index, a client operation, an
+//! entry in the gap that a new view leaves with `index_exclusivity`, an entry that is still in flight. Over 20,000
+//! seeds the busiest run needed 1.1 messages per reason and member, and half of all runs needed 0.3 or fewer. A member
+//! that replies to every reply, or retries a request that nobody can answer, exceeds any such budget even if everything
+//! gets done in the end.
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
@@ -55,25 +55,25 @@ impl World {
 
     /// Checks the number of messages when everything is done.
     pub(super) fn check_message_budget(&mut self) {
-        let (before, now) = (self.healing, self.progress());
-        let (sent, most) = (now.sent - before.sent, self.messages_max(before, now));
-        if sent > most {
+        let (before, now) = (self.phase_start, self.progress());
+        let (sent, limit) = (now.sent - before.sent, self.messages_max(before, now));
+        if sent > limit {
             let took = now.at.since(before.at);
-            let text = format!("everything finished within {took}, but it took {sent} messages; the limit is {most}");
+            let text = format!("everything finished within {took}, but it took {sent} messages; the limit is {limit}");
             self.report_violation(Oracle::Liveness, text);
         }
     }
 
     fn messages_max(&self, before: Progress, now: Progress) -> u64 {
         let nodes = self.processes.len() as u64;
-        let beats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
+        let heartbeats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes again what it had executed before.
         let learned = now.executed.saturating_sub(before.executed).max(now.accepted.saturating_sub(before.accepted));
         let new_work = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
         let gaps = now.gaps.saturating_sub(before.gaps);
         let in_flight = now.last.0.saturating_sub(now.furthest.0);
         let work = learned + 2 * new_work + gaps + in_flight;
-        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * beats + work) + before.stuck
+        MESSAGES_PER_REASON * nodes * (REASONS_BASE + nodes * heartbeats + work) + before.stuck
     }
 }
 
@@ -86,16 +86,16 @@ mod tests {
     };
 
     #[test]
-    fn too_many_messages_are_a_violation_although_everything_is_done() {
+    fn exceeding_the_message_budget_is_a_violation() {
         let mut world = World::default();
         let outcome = world.run(&generate(Profile::Calm, 1));
         assert_eq!(outcome.violation, None);
-        let spare = world.messages_max(world.healing, world.progress());
-        let sent = outcome.sent.total() - world.healing.sent;
-        assert!(world.healing.sent > 0 && sent < spare, "{sent} of {spare}, {:?}", world.healing);
+        let limit = world.messages_max(world.phase_start, world.progress());
+        let sent = outcome.sent.total() - world.phase_start.sent;
+        assert!(world.phase_start.sent > 0 && sent < limit, "{sent} of {limit}, {:?}", world.phase_start);
         // The outcome was already returned, so the counters start from zero here.
-        world.healing.sent = 0;
-        for (count, violated) in [(spare, false), (1, true)] {
+        world.phase_start.sent = 0;
+        for (count, violated) in [(limit, false), (1, true)] {
             (0..count).for_each(|_| world.outcome.sent.count(MessageKind::Hello));
             world.check_message_budget();
             assert_eq!(world.outcome.violation.is_some(), violated, "{:?}", world.outcome.violation);

@@ -29,69 +29,69 @@ impl Split {
 #[derive(Debug)]
 pub(super) struct Meter {
     clock: Nanos,
-    looks: u64,
+    checks: u64,
     checking: u64,
 }
 
 impl Meter {
     fn new(clock: Nanos) -> Self {
-        Self { clock, looks: 0, checking: 0 }
+        Self { clock, checks: 0, checking: 0 }
     }
 
-    fn look<T>(&mut self, what: impl FnOnce() -> T) -> T {
+    fn measure<T>(&mut self, check: impl FnOnce() -> T) -> T {
         let began = (self.clock)();
-        let seen = what();
-        self.looks += 1;
+        let result = check();
+        self.checks += 1;
         self.checking += (self.clock)() - began;
-        seen
+        result
     }
 }
 
 impl World {
     /// Runs scenarios and measures where the time goes. Their outcomes are discarded.
     pub fn measure(&mut self, scenarios: impl IntoIterator<Item = Scenario>, clock: Nanos) -> Split {
-        let empty = cost_of_looking(clock);
+        let empty = measurement_overhead(clock);
         let mut split = Split::default();
         for scenario in scenarios {
             self.meter = Some(Meter::new(clock));
             let began = clock();
             run_caught(&mut |scenario| self.run(scenario), &scenario);
             let total = clock() - began;
-            let Some(Meter { looks, checking, .. }) = self.meter.take() else { continue };
+            let Some(Meter { checks, checking, .. }) = self.meter.take() else { continue };
             // Of the two clock readings around a check, one falls into the check's own time and both into the total.
-            split.total += total.saturating_sub(looks * empty.total);
-            split.checking += checking.saturating_sub(looks * empty.checking);
+            split.total += total.saturating_sub(checks * empty.total);
+            split.checking += checking.saturating_sub(checks * empty.checking);
         }
         split
     }
 
     /// Runs a check of the ghost, measured if there is a meter.
     #[inline(always)]
-    pub(super) fn check<T>(&mut self, look: impl FnOnce(&mut Ghost) -> T) -> T {
+    pub(super) fn check<T>(&mut self, check: impl FnOnce(&mut Ghost) -> T) -> T {
         let ghost = self.ghost.as_mut().expect("a run has a ghost from its beginning");
         match &mut self.meter {
-            None => look(ghost),
-            Some(meter) => meter.look(|| look(ghost)),
+            None => check(ghost),
+            Some(meter) => meter.measure(|| check(ghost)),
         }
     }
 
     /// Runs a check that is not the ghost's, measured if there is a meter.
     #[inline(always)]
-    pub(super) fn check_here<T>(&mut self, look: impl FnOnce(&mut World) -> T) -> T {
-        let Some(mut meter) = self.meter.take() else { return look(self) };
-        let seen = meter.look(|| look(self));
+    pub(super) fn measure_check<T>(&mut self, check: impl FnOnce(&mut World) -> T) -> T {
+        let Some(mut meter) = self.meter.take() else { return check(self) };
+        let result = meter.measure(|| check(self));
         self.meter = Some(meter);
-        seen
+        result
     }
 }
 
 /// The cost of an empty check, and the part of it that counts as checking.
-fn cost_of_looking(clock: Nanos) -> Split {
-    const LOOKS: u64 = 10_000;
+fn measurement_overhead(clock: Nanos) -> Split {
+    const CHECKS: u64 = 10_000;
     let mut meter = Meter::new(clock);
     let began = clock();
-    (0..LOOKS).for_each(|_| meter.look(|| ()));
-    Split { total: (clock() - began) / LOOKS, checking: meter.checking / LOOKS }
+    (0..CHECKS).for_each(|_| meter.measure(|| ()));
+    Split { total: (clock() - began) / CHECKS, checking: meter.checking / CHECKS }
 }
 
 #[cfg(test)]
@@ -109,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn looks_are_counted_and_readings_left_out() {
+    fn measurement_overhead_is_subtracted() {
         // One tick within each empty check and one between two checks: both are subtracted completely.
-        let empty = cost_of_looking(ticks);
+        let empty = measurement_overhead(ticks);
         assert_eq!(empty, Split { total: 2, checking: 1 });
         let split = World::default().measure([generate(Profile::Swarm, 1)], ticks);
         assert_eq!((split.checking, split.per_mille()), (0, Some(0)));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_measured_run_is_the_same_run() {
+    fn measuring_does_not_change_the_run() {
         let (mut plain, mut measured) = (World::default(), World::default());
         for seed in 0..20 {
             let scenario = generate(Profile::Swarm, seed);
@@ -128,8 +128,8 @@ mod tests {
             measured.meter = Some(Meter::new(ticks));
             assert_eq!(measured.run(&scenario), outcome);
             let meter = measured.meter.take().expect("it is kept during a run");
-            assert!(meter.looks > outcome.events / 4, "{} looks at {} events", meter.looks, outcome.events);
-            assert_eq!(meter.checking, meter.looks, "none lies within another");
+            assert!(meter.checks > outcome.events / 4, "{} looks at {} events", meter.checks, outcome.events);
+            assert_eq!(meter.checking, meter.checks, "none lies within another");
         }
     }
 }

@@ -7,15 +7,15 @@
 //! which checks the protocol's invariants, sees every output before it takes effect.
 //!
 //! A run has two phases. In the *safety phase* the plan and random faults act. In the *liveness phase* a core of nodes
-//! is healed for good while the rest stays as it was. It must repair itself without client traffic ([`silence`]). Then
-//! everything that clients have begun, and a few operations more, must finish within a bound of simulated time and of
-//! events ([`liveness`]).
+//! is healed permanently while the rest stays as it was. It must repair itself without client traffic ([`silence`]).
+//! Then everything that clients have begun, and a few operations more, must finish within a bound of simulated time and
+//! of events ([`liveness`]).
 //!
 //! | file | contents |
 //! | --- | --- |
 //! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
-//! | `resources`, `overload` | finite bandwidth, throughput and processor time, and what load must not cause |
+//! | `resources`, `overload` | finite bandwidth, throughput and processor time, and the overload oracles |
 //! | `bulk_lane` | batches on their way through a finite link, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
@@ -28,7 +28,7 @@
 //! | [`plan`], `faults` | triggers, and the effects of faults |
 //! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
-//! | `availability` | what a healthy part of the cluster owes its clients |
+//! | `availability` | the availability oracle |
 //! | `abstraction` | the state of the cluster without names and numbers |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the second phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
@@ -84,13 +84,13 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Scenario},
-    subject::{AnyService, Subject},
+    subject::{AnyService, ServiceUnderTest},
 };
 use availability::Availability;
 use backups::BackupCopy;
 use bank::Ledger;
 use claims::ClaimLog;
-use client::{Connection, Record, SimClient};
+use client::{OperationRecord, SimClient, SimConnection};
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
@@ -119,24 +119,23 @@ pub fn run(scenario: &Scenario) -> Outcome {
 }
 
 /// Probability, per million, that a run encodes and decodes every message, including those of clients.
-const ENCODED: u32 = 50_000;
+const ENCODE_PPM: u32 = 50_000;
 
 /// Machines, links and clients of one run. A `World` is reused from run to run only to keep its allocations.
 #[derive(Default)]
 pub struct World {
     /// The service of the members, if it is not the store.
-    subject: Option<Arc<Subject>>,
+    subject: Option<Arc<ServiceUnderTest>>,
     scenario: Scenario,
     choose: Chooser,
     phase: Phase,
     /// Nodes that faults no longer reach.
     healed: NodeSet,
-    /// The highest index that any member of the core had when the last client got its answers. The core must execute up
-    /// to it.
+    /// The highest executed index in the core when the last client finished. The core must execute up to it.
     goal: Option<Index>,
     /// The state of the run when the present part of the liveness phase began.
-    healing: Progress,
-    /// Set while clients are silent: the time by which everything that was still under way has finished.
+    phase_start: Progress,
+    /// Set while clients are silent: the time by which everything that was still in flight has finished.
     settled: Option<Time>,
     queue: EventQueue<Scheduled>,
     network: Network,
@@ -145,22 +144,22 @@ pub struct World {
     plan: Plan,
     processes: Vec<Process>,
     clients: Vec<SimClient>,
-    connections: Vec<Connection>,
+    connections: Vec<SimConnection>,
     budget: FaultBudget,
     availability: Availability,
     resources: Resources,
     overload: Overload,
     ghost: Option<Ghost>,
     history: History,
-    records: Vec<Record>,
-    /// What watches must report.
-    past: ChangeLog,
+    records: Vec<OperationRecord>,
+    /// The changes that watches must report.
+    change_log: ChangeLog,
     claim_log: ClaimLog,
     ledger: Ledger,
     /// The backup that an operator copies.
-    copy: BackupCopy,
-    /// What some disks held in the middle of the run, without a seal.
-    read_early: Option<Recovery<AnyService>>,
+    backup: BackupCopy,
+    /// The recovery from unsealed disks, read in the middle of the run.
+    unsealed_recovery: Option<Recovery<AnyService>>,
     outcome: Outcome,
     /// The configuration that every node opens with, except for its id.
     config: Option<NodeConfig>,
@@ -203,7 +202,7 @@ enum Phase {
 
 impl World {
     /// A world whose members run another service than the store.
-    pub(crate) fn of(subject: Arc<Subject>) -> Self {
+    pub(crate) fn of(subject: Arc<ServiceUnderTest>) -> Self {
         Self { subject: Some(subject), ..Self::default() }
     }
 
@@ -228,9 +227,9 @@ impl World {
             self.reset(scenario);
             self.begin();
             self.run_to_end();
-            if self.outcome.violation.is_none() && !self.is_rehearsal() {
-                self.check_here(World::check_history);
-                self.check_here(World::rebuild);
+            if self.outcome.violation.is_none() && !self.is_recording_only() {
+                self.measure_check(World::check_history);
+                self.measure_check(World::rebuild);
             }
         }))
         .err();
@@ -239,21 +238,21 @@ impl World {
             let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without words");
             self.report_violation(Oracle::Health, format!("an assertion broke: {text}"));
         }
-        self.conclude()
+        self.finish()
     }
 
     /// The protocol events of the safety phase of a run, up to its violation if there is one.
     pub fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
-        self.watch(scenario, Recording::Everything).0
+        self.record_run(scenario, Recording::Everything).0
     }
 
     /// Like [`World::moments`], but only the events that nodes report about themselves, together with the run's
     /// outcome.
     pub fn steps(&mut self, scenario: &Scenario) -> (Vec<Moment>, Outcome) {
-        self.watch(scenario, Recording::Steps)
+        self.record_run(scenario, Recording::Steps)
     }
 
-    fn watch(&mut self, scenario: &Scenario, recording: Recording) -> (Vec<Moment>, Outcome) {
+    fn record_run(&mut self, scenario: &Scenario, recording: Recording) -> (Vec<Moment>, Outcome) {
         self.recording = Some(recording);
         let outcome = run_caught(&mut |scenario| self.run(scenario), scenario);
         self.recording = None;
@@ -276,7 +275,7 @@ impl World {
         self.phase = Phase::Safety;
         self.healed = NodeSet::EMPTY;
         self.goal = None;
-        self.healing = Progress::default();
+        self.phase_start = Progress::default();
         self.settled = None;
         self.queue.clear();
         self.network.reset(scenario);
@@ -288,11 +287,11 @@ impl World {
         self.availability.reset(scenario.cluster.nodes);
         (self.resources, self.overload) = (Resources::new(scenario), Overload::new(scenario));
         self.records.clear();
-        self.past = ChangeLog::default();
+        self.change_log = ChangeLog::default();
         self.claim_log = ClaimLog::default();
         self.ledger = Ledger::default();
-        self.copy = BackupCopy::default();
-        self.read_early = None;
+        self.backup = BackupCopy::default();
+        self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
         self.outputs.clear();
         self.client_outputs.clear();
@@ -310,8 +309,8 @@ impl World {
         };
         self.outcome.marks.settings(scenario);
         let damages = scenario.network.damage > 0 || scenario.client_network.damage > 0;
-        let encodes = damages || self.choose.chance(ENCODED, Stream::Sample, &[1]);
-        self.encoder = (encodes && !self.is_rehearsal()).then(Encoder::default);
+        let encodes = damages || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
+        self.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
     }
 
     /// Formats the disks and schedules everything that is known beforehand.
@@ -322,7 +321,7 @@ impl World {
         options.addresses = self.scenario.cluster.members().into_iter().map(|id| (id, addresses_of(id))).collect();
         options.launch = Some(Box::default());
         let machines = self.scenario.cluster.nodes;
-        self.ghost = Some(Ghost::new(&configuration, machines, &options, fastest(&self.scenario)));
+        self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
         self.budget.reset(&self.scenario);
         self.format(&configuration);
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
@@ -380,7 +379,7 @@ impl World {
     }
 
     /// Whether the run only records events of its safety phase, so that its outcome does not matter.
-    fn is_rehearsal(&self) -> bool {
+    fn is_recording_only(&self) -> bool {
         self.recording == Some(Recording::Everything)
     }
 
@@ -400,11 +399,11 @@ impl World {
     }
 
     /// Folds a word into the run's digest.
-    fn fold(&mut self, word: u64) {
+    fn fold_digest(&mut self, word: u64) {
         self.outcome.digest = mix(self.outcome.digest.rotate_left(5) ^ word);
     }
 
-    fn conclude(&mut self) -> Outcome {
+    fn finish(&mut self) -> Outcome {
         let mut outcome = std::mem::take(&mut self.outcome);
         if let Some(violation) = outcome.violation.as_ref().filter(|_| self.listener.is_some()) {
             self.trace(TraceEvent::Violated(violation.clone()));
@@ -425,7 +424,7 @@ pub fn addresses_of(id: NodeId) -> Addresses {
 }
 
 /// The largest rate error of any fast clock in the scenario, in parts per million.
-fn fastest(scenario: &Scenario) -> u32 {
+fn max_clock_skew(scenario: &Scenario) -> u32 {
     let later = scenario.plan.iter().filter_map(|line| match &line.action {
         Action::Skew(skew) => Some(skew.ppm.0),
         _ => None,

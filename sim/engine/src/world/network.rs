@@ -11,13 +11,14 @@
 //!
 //! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. A message sent on a
 //! blocked link is lost. A message that arrives at the end of a clogged link waits there: the code that takes it off
-//! the event queue asks [`Network::is_clogged`]. It counts as under way meanwhile.
+//! the event queue asks [`Network::is_clogged`]. It counts as in flight meanwhile.
 
 use crate::{
     choice::{Chooser, Stream},
     outcome::{Counter, Counters},
     scenario::{
-        Delivery, End, Links, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::Subject, order::RANKS,
+        Delivery, Endpoint, Links, MessageKind, Order, Override, QUEUE_MAX, RankedBy, Scenario, event::Subject,
+        order::RANKS,
     },
 };
 use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
@@ -44,7 +45,7 @@ pub struct Arrivals {
 }
 
 impl Arrivals {
-    /// Of a message for which its link has no room.
+    /// The result for a message that overflows its link's queue.
     pub const FULL: Self = Self { times: [None; 3], damage: None, full: true };
 
     /// In no particular order.
@@ -62,8 +63,8 @@ struct Block {
     id: BlockId,
     /// Whether it delays messages instead of losing them.
     clogs: bool,
-    /// False while a recurring block is absent.
-    there: bool,
+    /// False between two occurrences of a recurring block.
+    is_active: bool,
     /// Indices of the links it blocks.
     links: Vec<u16>,
 }
@@ -72,7 +73,7 @@ struct Block {
 struct Link {
     /// The time of the latest in-order arrival.
     last: Time,
-    under_way: u16,
+    in_flight: u16,
     blocks: u16,
     clogs: u16,
     /// Additional delay because other links have priority.
@@ -83,7 +84,7 @@ struct Link {
 
 /// An override for messages and the number of messages that it has matched.
 #[derive(Debug)]
-struct Rule {
+struct OverrideRule {
     /// Its position in the scenario.
     position: usize,
     from: Option<u8>,
@@ -110,7 +111,7 @@ pub struct Network {
     /// How many times priorities have been assigned.
     rankings: u64,
     blocks: Vec<Block>,
-    rules: Vec<Rule>,
+    rules: Vec<OverrideRule>,
     attempts: Vec<u16>,
 }
 
@@ -134,7 +135,7 @@ impl Default for Network {
 }
 
 impl Network {
-    /// Resets it for the next run and keeps its allocations.
+    /// Resets the network for the next run and keeps its allocations.
     pub fn reset(&mut self, scenario: &Scenario) {
         self.choose = Chooser::new(scenario.seed);
         self.nodes = scenario.cluster.nodes;
@@ -152,7 +153,7 @@ impl Network {
         self.rules.clear();
         for (position, directive) in scenario.overrides.iter().enumerate() {
             if let Override::Message { from, to, kind, view, index, nth, effect } = directive {
-                self.rules.push(Rule {
+                self.rules.push(OverrideRule {
                     position,
                     from: from.map(|end| self.number(end)),
                     to: to.map(|end| self.number(end)),
@@ -168,10 +169,10 @@ impl Network {
     }
 
     /// The number of an endpoint.
-    pub fn number(&self, end: End) -> u8 {
+    pub fn number(&self, end: Endpoint) -> u8 {
         match end {
-            End::Node(node) => node.0,
-            End::Client(client) => self.nodes + client,
+            Endpoint::Node(node) => node.0,
+            Endpoint::Client(client) => self.nodes + client,
         }
     }
 
@@ -191,33 +192,33 @@ impl Network {
             counters.count(Counter::MessagesCutOff);
             return Arrivals::default();
         }
-        if u32::from(link.under_way) >= self.family(from, to).queue {
+        if u32::from(link.in_flight) >= self.settings(from, to).queue {
             counters.count(Counter::MessagesOverflowed);
             return Arrivals::FULL;
         }
         let key = self.decision_key(position, key);
         let arrivals = self.arrivals(now, (from, to), key, effect, counters);
-        self.links[position].under_way += arrivals.iter().count() as u16;
+        self.links[position].in_flight += arrivals.iter().count() as u16;
         arrivals
     }
 
     /// A message has left the network.
     pub fn arrived(&mut self, from: u8, to: u8) {
         let position = self.position(from, to);
-        self.links[position].under_way -= 1;
+        self.links[position].in_flight -= 1;
     }
 
     /// A message that had arrived waits again, because its receiver was paused.
-    pub fn arrives_again(&mut self, from: u8, to: u8) {
+    pub fn requeued(&mut self, from: u8, to: u8) {
         let position = self.position(from, to);
-        self.links[position].under_way += 1;
+        self.links[position].in_flight += 1;
     }
 
-    /// The delay of news about a link (a reset, a new connection) between two endpoints. Such news is neither lost nor
-    /// ordered.
-    pub fn notice(&self, from: u8, to: u8, number: u64) -> Span {
-        let family = self.family(from, to);
-        self.choose.span(family.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, number])
+    /// The delay of a link notification (a reset, a new connection) between two endpoints. Notifications are neither
+    /// lost nor ordered.
+    pub fn notification_delay(&self, from: u8, to: u8, number: u64) -> Span {
+        let settings = self.settings(from, to);
+        self.choose.span(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, number])
     }
 
     /// Whether messages from `from` to `to` are currently lost.
@@ -244,8 +245,8 @@ impl Network {
                     Order::SlowLink { .. } => Span::ZERO,
                     Order::Priorities { by, step } => {
                         let to = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
-                        let words = [u64::from(from), to, self.rankings];
-                        step.times(self.choose.between(0, RANKS - 1, Stream::Rank, &words))
+                        let rng_key = [u64::from(from), to, self.rankings];
+                        step.times(self.choose.between(0, RANKS - 1, Stream::Rank, &rng_key))
                     }
                 };
             }
@@ -262,19 +263,19 @@ impl Network {
     /// losing them.
     pub fn block(&mut self, id: BlockId, links: &[(u8, u8)], clogs: bool) {
         let links = links.iter().map(|(from, to)| self.position(*from, *to) as u16).collect();
-        self.blocks.push(Block { id, clogs, there: false, links });
+        self.blocks.push(Block { id, clogs, is_active: false, links });
         self.set_active(id, true);
     }
 
     /// Activates or deactivates a recurring block. Returns false if the block has ended.
-    pub fn set_active(&mut self, id: BlockId, there: bool) -> bool {
+    pub fn set_active(&mut self, id: BlockId, is_active: bool) -> bool {
         let Some(block) = self.blocks.iter_mut().find(|block| block.id == id) else { return false };
-        if block.there != there {
-            block.there = there;
+        if block.is_active != is_active {
+            block.is_active = is_active;
             for link in &block.links {
                 let link = &mut self.links[usize::from(*link)];
                 let count = if block.clogs { &mut link.clogs } else { &mut link.blocks };
-                *count = if there { *count + 1 } else { *count - 1 };
+                *count = if is_active { *count + 1 } else { *count - 1 };
             }
         }
         true
@@ -317,10 +318,10 @@ impl Network {
     }
 
     /// From now on the links among `nodes` and those of all clients work without faults. Overrides and queue limits are
-    /// dropped for every link: a link may lose many messages for ever, but not always the same ones. If heartbeats kept
-    /// a short queue full, everything else would be lost and the leader would still stay in office, which no protocol
-    /// survives.
-    pub fn heal_for_ever(&mut self, nodes: NodeSet) {
+    /// dropped forevery link: a link may lose many messages forever, but not always the same ones. If heartbeats kept a
+    /// short queue full, everything else would be lost and the leader would still keep its leadership, which no
+    /// protocol survives.
+    pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.ends {
             for to in 0..self.ends {
                 let client = from >= self.nodes || to >= self.nodes;
@@ -339,7 +340,7 @@ impl Network {
         usize::from(from) * usize::from(self.ends) + usize::from(to)
     }
 
-    fn family(&self, from: u8, to: u8) -> &Links {
+    fn settings(&self, from: u8, to: u8) -> &Links {
         if from < self.nodes && to < self.nodes { &self.members } else { &self.clients }
     }
 
@@ -367,10 +368,10 @@ impl Network {
     fn decision_key(&mut self, link: usize, key: MessageKey) -> u64 {
         let view = key.subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
         let index = key.subject.index.map_or(0, |index| index.0);
-        let like = self.choose.u64(Stream::Order, &[link as u64, key.subject.kind as u64, view, index, key.number]);
-        let attempt = &mut self.attempts[like as usize % ATTEMPTS];
+        let hash = self.choose.u64(Stream::Order, &[link as u64, key.subject.kind as u64, view, index, key.number]);
+        let attempt = &mut self.attempts[hash as usize % ATTEMPTS];
         *attempt = attempt.wrapping_add(1);
-        like.wrapping_add(u64::from(*attempt))
+        hash.wrapping_add(u64::from(*attempt))
     }
 
     fn arrivals(
@@ -383,19 +384,19 @@ impl Network {
     ) -> Arrivals {
         let (position, choose) = (self.position(from, to), self.choose);
         let link = self.links[position];
-        let slow = if link.healed { Span::ZERO } else { self.extra(from) + self.extra(to) };
-        let family = self.family(from, to).clone();
-        let sound = link.healed;
-        let chance = |chance: u32, stream| !sound && choose.chance(chance, stream, &[key]);
+        let slow = if link.healed { Span::ZERO } else { self.extra_delay(from) + self.extra_delay(to) };
+        let settings = self.settings(from, to).clone();
+        let is_healed = link.healed;
+        let chance = |chance: u32, stream| !is_healed && choose.chance(chance, stream, &[key]);
         let mut arrivals = Arrivals::default();
-        let lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(family.drop, Stream::Drop);
+        let lost = effect == Some(Delivery::Drop) || effect.is_none() && chance(settings.drop, Stream::Drop);
         if lost {
             counters.count(Counter::MessagesDropped);
             return arrivals;
         }
-        let behind = if sound { Span::ZERO } else { link.behind };
+        let behind = if is_healed { Span::ZERO } else { link.behind };
         counters.add(Counter::MessagesOutranked, u64::from(behind > Span::ZERO));
-        let delay = choose.span(family.delay, Stream::Delay, &[key]) + slow + behind;
+        let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slow + behind;
         let stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
         let mut first = match effect {
@@ -403,19 +404,19 @@ impl Network {
                 in_order = false;
                 now + exactly
             }
-            _ if chance(family.reorder, Stream::Reorder) => {
+            _ if chance(settings.reorder, Stream::Reorder) => {
                 in_order = false;
                 counters.count(Counter::MessagesReordered);
-                let more = choose.between(1, family.delay.1.times(10).0.max(1), Stream::Reorder, &[key, 1]);
+                let more = choose.between(1, settings.delay.1.times(10).0.max(1), Stream::Reorder, &[key, 1]);
                 now + delay + Span(more)
             }
             _ => now + delay,
         };
-        let late = chance(family.late, Stream::Late).then(|| choose.span(family.late_by, Stream::Late, &[key, 1]));
+        let late = chance(settings.late, Stream::Late).then(|| choose.span(settings.late_by, Stream::Late, &[key, 1]));
         if late.is_some() {
             counters.count(Counter::MessagesLate);
         }
-        arrivals.damage = chance(family.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
+        arrivals.damage = chance(settings.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
         if stream {
             first = link.last.max(first + late.unwrap_or(Span::ZERO));
             arrivals.times[0] = Some(first);
@@ -433,15 +434,15 @@ impl Network {
         if let Some(Delivery::Duplicate(after)) = effect {
             counters.count(Counter::MessagesDuplicated);
             arrivals.times[1] = Some(now + after);
-        } else if chance(family.duplicate, Stream::Duplicate) {
+        } else if chance(settings.duplicate, Stream::Duplicate) {
             counters.count(Counter::MessagesDuplicated);
-            arrivals.times[1] = Some(now + choose.span(family.delay, Stream::Duplicate, &[key, 1]) + slow);
+            arrivals.times[1] = Some(now + choose.span(settings.delay, Stream::Duplicate, &[key, 1]) + slow);
         }
         arrivals.times[2] = late.map(|late| now + late);
         arrivals
     }
 
-    fn extra(&self, end: u8) -> Span {
+    fn extra_delay(&self, end: u8) -> Span {
         self.slow.get(usize::from(end)).copied().unwrap_or(Span::ZERO)
     }
 }

@@ -1,21 +1,21 @@
-//! The oracles of overload: a cluster slows down, and never falls over.
+//! The overload oracles: an overloaded cluster slows down, but stays stable.
 //!
 //! | oracle | holds if |
 //! | --- | --- |
 //! | `stability` | load alone causes no election, and ends no session or lease that its owner refreshes |
-//! | `goodput` | under steady overload, the writes that are executed while their clients wait use half of the bottleneck |
-//! | `resumption` | service is normal within [`RESUMES`] election timeouts plus twice the time of the backlog |
+//! | `goodput` | under steady overload, writes executed before their clients time out use half of the bottleneck |
+//! | `resumption` | service is normal within [`RESUME_TIMEOUTS`] election timeouts plus twice the time of the backlog |
 //! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
 //! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
 //!
 //! They check runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
-//! narrow a resource, crash a member, change the members or disconnect a client. After a crash the load is not alone
-//! any more, so `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can
+//! throttle a resource, crash a member, change the members or disconnect a client. After a crash, load is not the only
+//! disturbance, so `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can
 //! be scaled.
 
 use super::{
     Phase, World,
-    client::{Origin, Record},
+    client::{OperationRecord, Origin},
     resources::{bytes_in, message_bytes, tightest, time_for},
 };
 use crate::{
@@ -32,22 +32,22 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The cluster is sampled this many times in each election timeout.
 const SAMPLES: u64 = 4;
 /// Election timeouts in which a leader may find the rate of the bottleneck.
-const RAMP: u64 = 2;
+const RAMP_TIMEOUTS: u64 = 2;
 /// Election timeouts over which goodput is measured.
-const MEASURED: u64 = 8;
+const MEASURED_TIMEOUTS: u64 = 8;
 /// Election timeouts in which service resumes if there is no backlog: enough for a few attempts at an election.
-const RESUMES: u64 = 10;
+const RESUME_TIMEOUTS: u64 = 10;
 /// Election timeouts of work that a leader may queue under steady overload: `DELAY_MAX` of the core, at a rate that
 /// it may overestimate by a factor of two, because it measures whole batches and may have only two in flight.
-const QUEUED: u64 = 8;
+const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get one part in this many of the bottleneck: `Pace` of the core.
 const SHARE_BESIDE_LEARNER: u64 = 3;
 /// Smaller frames and requests are repeated freely, and are not counted.
-const LARGE: u64 = iosdb_core::LARGE as u64;
+const LARGE: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
-const COPIES: u64 = 3;
+const COPIES_MAX: u64 = 3;
 
-/// What the oracles have seen of a run.
+/// The state of the overload oracles.
 #[derive(Debug, Default)]
 pub(super) struct Overload {
     /// Whether the oracles apply to this scenario.
@@ -57,10 +57,10 @@ pub(super) struct Overload {
     is_loaded: bool,
     has_crashed: bool,
     /// The view that opened its window last, and when.
-    office: Option<(View, Time)>,
-    /// When a resource last became narrow or wide.
+    leader_view: Option<(View, Time)>,
+    /// When the capacity of a resource last changed.
     changed: Option<Time>,
-    /// When each snapshot began that a member is writing.
+    /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
     /// The latest load: its end, its rate and the size of its values.
     load: (Time, u64, u64),
@@ -69,7 +69,7 @@ pub(super) struct Overload {
     begun: u64,
     ended: u64,
     done: u64,
-    stretch: Option<Stretch>,
+    measurement: Option<Measurement>,
     backlog: Backlog,
     /// When the latest probe began, while it has not ended.
     probe: Option<Time>,
@@ -80,14 +80,14 @@ pub(super) struct Overload {
     batches: BTreeSet<Digest>,
     logged: BTreeSet<(View, (SessionId, Sequence))>,
     /// Bytes of large frames on each link between members.
-    carried: BTreeMap<(NodeId, NodeId), u64>,
+    link_bytes: BTreeMap<(NodeId, NodeId), u64>,
     /// Bytes of large requests that clients have sent.
-    asked: u64,
+    client_bytes: u64,
 }
 
-/// A time of uninterrupted overload.
+/// A goodput measurement over a period of uninterrupted overload.
 #[derive(Debug)]
-struct Stretch {
+struct Measurement {
     /// The measurement begins here.
     from: Time,
     /// `Overload::done` at that time.
@@ -96,15 +96,15 @@ struct Stretch {
     capacity: u64,
     /// Bytes of snapshots that each disk has moved since.
     snapshots: BTreeMap<NodeId, u64>,
-    /// The fewest bytes in the leader's queue in the second half of the measurement. A burst passes, and this stays.
-    standing: u64,
+    /// The fewest bytes in the leader's queue in the second half of the measurement. This excludes short bursts.
+    standing_queue: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Backlog {
     #[default]
     None,
-    /// A load or a fault goes on, or has just ended.
+    /// A load or a fault continues, or has just ended.
     Grows,
     /// Service must be normal at `until`.
     Drains { since: Time, until: Time, bytes: u64 },
@@ -113,9 +113,9 @@ enum Backlog {
 impl Overload {
     pub(super) fn new(scenario: &Scenario) -> Self {
         let is_reliable = |links: &Links| {
-            let sound =
+            let reliable =
                 Links { delay: links.delay, bandwidth: links.bandwidth, buffer: links.buffer, ..Links::default() };
-            *links == sound
+            *links == reliable
         };
         let actions = || scenario.plan.iter().map(|line| &line.action);
         let is_known = |action: &Action| {
@@ -129,19 +129,19 @@ impl Overload {
             && (scenario.disk.slow, scenario.order) == (0, Order::Independent)
             && scenario.overrides.is_empty()
             && !scenario.disk.beyond
-            && has_room(scenario);
+            && has_generous_limits(scenario);
         Self { applies, ..Self::default() }
     }
 
     /// A disk moves bytes of a snapshot.
-    pub(super) fn see_snapshot_bytes(&mut self, id: NodeId, bytes: u64) {
-        if let Some(stretch) = &mut self.stretch {
-            *stretch.snapshots.entry(id).or_default() += bytes;
+    pub(super) fn observe_snapshot_bytes(&mut self, id: NodeId, bytes: u64) {
+        if let Some(measurement) = &mut self.measurement {
+            *measurement.snapshots.entry(id).or_default() += bytes;
         }
     }
 
-    /// Notes the requests of a batch that a member sends.
-    fn see_requests(&mut self, batch: &Batch) {
+    /// Records the requests of a batch that a member sends.
+    fn observe_requests(&mut self, batch: &Batch) {
         for command in batch.commands() {
             if let Command::Request { session, sequence, payload, .. } = command
                 && self.requests.insert((session, sequence))
@@ -152,10 +152,10 @@ impl Overload {
         }
     }
 
-    /// Notes a proposal. Returns a large request that the same leader has put into another batch before.
-    fn see_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
+    /// Records a proposal. Returns a large request that the same leader has put into another batch before.
+    fn observe_proposal(&mut self, batch: &Batch) -> Option<(SessionId, Sequence)> {
         let view = batch.stamp().filter(|_| self.batches.insert(batch.digest()))?.view;
-        self.see_requests(batch);
+        self.observe_requests(batch);
         let mut large = batch.commands().filter_map(|command| match command {
             Command::Request { session, sequence, payload, .. } if payload.len() as u64 >= LARGE => {
                 Some((session, sequence))
@@ -166,14 +166,14 @@ impl Overload {
     }
 }
 
-/// Whether the settings leave the limits to the resources. With a tiny window, queue or log, or with clients that give
-/// up sooner than a queue moves, no protocol could fill a link.
-fn has_room(Scenario { cluster, .. }: &Scenario) -> bool {
+/// Whether the resources, rather than the settings, limit throughput. With a tiny window, queue or log, or with clients
+/// that time out before a queue drains, no protocol could fill a link.
+fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
     let options = &cluster.options;
     cluster.window >= 8
         && options.queue_max >= 1024
         && options.length.min(options.length_bytes) >= 1 << 19
-        && cluster.client_deadline.min(cluster.session_ttl) >= options.election_timeout.times(MEASURED)
+        && cluster.client_deadline.min(cluster.session_ttl) >= options.election_timeout.times(MEASURED_TIMEOUTS)
 }
 
 impl World {
@@ -188,7 +188,7 @@ impl World {
     // ---- Observations.
 
     /// A load begins.
-    pub(super) fn see_load(&mut self, Writes { writes, value, over }: Writes) {
+    pub(super) fn observe_load(&mut self, Writes { writes, value, over }: Writes) {
         let rate = (u128::from(writes) * u128::from(value) * 1_000_000_000).checked_div(over.0.into());
         let end = self.overload.load.0.max(self.now() + over);
         self.overload.load = (end, rate.unwrap_or(0) as u64, value.into());
@@ -196,21 +196,21 @@ impl World {
         (self.overload.is_loaded, self.overload.backlog) = (true, Backlog::Grows);
     }
 
-    /// A resource becomes narrow or wide.
-    pub(super) fn see_capacity_change(&mut self) {
-        (self.overload.stretch, self.overload.backlog) = (None, Backlog::Grows);
+    /// The capacity of a resource changes.
+    pub(super) fn observe_capacity_change(&mut self) {
+        (self.overload.measurement, self.overload.backlog) = (None, Backlog::Grows);
         self.overload.changed = Some(self.now());
     }
 
-    /// A member stops, or gives up its office because of a fault.
-    pub(super) fn see_stop(&mut self) {
+    /// A member stops, or steps down because of a fault.
+    pub(super) fn observe_stop(&mut self) {
         self.overload.has_crashed = true;
-        self.see_capacity_change();
+        self.observe_capacity_change();
     }
 
     /// An operation of a load, or a probe, has ended.
-    pub(super) fn see_end(&mut self, position: usize, done: bool) {
-        let Record { origin, request, .. } = &self.records[position];
+    pub(super) fn observe_completion(&mut self, position: usize, done: bool) {
+        let OperationRecord { origin, request, .. } = &self.records[position];
         if *origin == Origin::Load {
             self.overload.ended += request.len() as u64;
         } else if *origin == Origin::Probe
@@ -230,55 +230,57 @@ impl World {
 
     /// Whether nothing but load can have disturbed the cluster since it had a settled leader.
     fn is_load_alone(&self) -> bool {
-        let Overload { is_loaded, has_crashed, office, .. } = &self.overload;
-        self.checks_overload() && *is_loaded && !has_crashed && office.is_some()
+        let Overload { is_loaded, has_crashed, leader_view, .. } = &self.overload;
+        self.checks_overload() && *is_loaded && !has_crashed && leader_view.is_some()
     }
 
     #[inline]
-    pub(super) fn verify_note(&mut self, id: NodeId, note: &Note) {
+    pub(super) fn check_overload_note(&mut self, id: NodeId, note: &Note) {
         if !self.overload.applies {
             return;
         }
         let view = match note {
             Note::Executed { session, sequence, .. } if self.processes[usize::from(id.0)].leading.is_some() => {
                 let mut awaited = self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
-                let write = awaited.find(|it| it.origin == Origin::Load && it.key == Some((*session, *sequence)));
+                let write = awaited.find(|item| item.origin == Origin::Load && item.key == Some((*session, *sequence)));
                 return self.overload.done += write.map_or(0, |write| write.request.len() as u64);
             }
             // A new leader has to find the rate again.
             Note::WindowOpened { view, .. } => {
-                return (self.overload.office, self.overload.stretch) = (Some((*view, self.now())), None);
+                return (self.overload.leader_view, self.overload.measurement) = (Some((*view, self.now())), None);
             }
             Note::SnapshotBegun { .. } => {
                 self.overload.snapshots.insert(id, self.now());
                 return;
             }
             Note::SnapshotTaken { .. } => return self.overload.snapshots.retain(|member, _| *member != id),
-            // A leader whose disk alone is narrow makes way for a member with a faster one.
-            Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => return self.see_stop(),
+            // A leader with a throttled disk steps down in favour of a member with a faster one.
+            Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => {
+                return self.observe_stop();
+            }
             Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
                 view
             }
             _ => return,
         };
-        // A new epoch begins with an election, and the rivals of an election may stand a little later.
+        // A new epoch begins with an election, and competing candidates may campaign a little later.
         let is_settled =
-            |(office, at): (View, Time)| office.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
-        if self.overload.office.is_some_and(is_settled) {
-            self.check_loss(|| format!("its leader ({id} reports \"{note}\")"));
+            |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
+        if self.overload.leader_view.is_some_and(is_settled) {
+            self.check_stability(|| format!("its leader ({id} reports \"{note}\")"));
         }
     }
 
-    /// Whether a member's disk is narrow, or still has work from such a time: its queue, or a snapshot.
+    /// Whether a member's disk is throttled, or still has a backlog from throttling: its queue, or a snapshot.
     fn is_disk_behind(&self, id: NodeId) -> bool {
         let Overload { changed, snapshots, .. } = &self.overload;
         let has_work =
-            |at| self.now() < at + self.timeouts(RAMP) || snapshots.get(&id).is_some_and(|began| *began < at);
+            |at| self.now() < at + self.timeouts(RAMP_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at);
         self.processes[usize::from(id.0)].impairment.throughput > 0 || changed.is_some_and(has_work)
     }
 
-    /// The cluster loses something that load must not cost it.
-    pub(super) fn check_loss(&mut self, what: impl FnOnce() -> String) {
+    /// Reports the loss of a leader, session or lease as a violation, if load is the only disturbance.
+    pub(super) fn check_stability(&mut self, what: impl FnOnce() -> String) {
         if self.is_load_alone() {
             self.report_violation(Oracle::Stability, format!("load alone costs the cluster {}", what()));
         }
@@ -294,12 +296,12 @@ impl World {
         }
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => {
-                if let Some((session, sequence)) = self.overload.see_proposal(batch) {
+                if let Some((session, sequence)) = self.overload.observe_proposal(batch) {
                     let text = format!("one leader puts request {sequence} of session {session} into the log twice");
                     self.report_violation(Oracle::Amplification, text);
                 }
             }
-            PeerMessage::Forward { batch, .. } => self.overload.see_requests(batch),
+            PeerMessage::Forward { batch, .. } => self.overload.observe_requests(batch),
             _ => {}
         }
         let bytes = message_bytes(message);
@@ -307,11 +309,11 @@ impl World {
             return;
         }
         self.outcome.checks.count(Oracle::Amplification);
-        let carried = self.overload.carried.entry((from, to)).or_default();
-        *carried += bytes;
-        let (carried, distinct) = (*carried, self.overload.distinct);
-        if carried > COPIES * (distinct + 4 * LARGE) {
-            let text = format!("{from} has sent {to} {carried} bytes for {distinct} bytes of distinct requests");
+        let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
+        *link_bytes += bytes;
+        let (link_bytes, distinct) = (*link_bytes, self.overload.distinct);
+        if link_bytes > COPIES_MAX * (distinct + 4 * LARGE) {
+            let text = format!("{from} has sent {to} {link_bytes} bytes for {distinct} bytes of distinct requests");
             self.report_violation(Oracle::Amplification, text);
         }
     }
@@ -319,10 +321,13 @@ impl World {
     /// A client sends a request of this size. It may try each member, and each of them again after a refusal.
     pub(super) fn check_request(&mut self, bytes: u64) {
         if self.checks_overload() && bytes >= LARGE {
-            self.overload.asked += bytes;
-            let Overload { asked, begun, has_crashed, .. } = self.overload;
-            if !has_crashed && u64::from(self.scenario.workload.value) < LARGE / 8 && asked > 2 * COPIES * begun {
-                let text = format!("clients have sent {asked} bytes for {begun} bytes of distinct requests");
+            self.overload.client_bytes += bytes;
+            let Overload { client_bytes, begun, has_crashed, .. } = self.overload;
+            if !has_crashed
+                && u64::from(self.scenario.workload.value) < LARGE / 8
+                && client_bytes > 2 * COPIES_MAX * begun
+            {
+                let text = format!("clients have sent {client_bytes} bytes for {begun} bytes of distinct requests");
                 self.report_violation(Oracle::Amplification, text);
             }
         }
@@ -331,7 +336,7 @@ impl World {
     // ---- Memory.
 
     /// A frame does not fit into the send buffer of a link.
-    pub(super) fn see_overflow(&mut self, (from, to): (u8, u8), held: u64, budget: u64) {
+    pub(super) fn observe_overflow(&mut self, (from, to): (u8, u8), held: u64, budget: u64) {
         self.outcome.counters.count(Counter::MessagesOverflowed);
         if self.checks_overload() && from.max(to) < self.scenario.cluster.nodes {
             let text = format!("n{from} holds {held} bytes for n{to}; its send buffer takes {budget}");
@@ -341,7 +346,7 @@ impl World {
 
     fn check_queue(&mut self, leader: NodeId, held: u64, rate: u64) {
         self.outcome.checks.count(Oracle::Memory);
-        let budget = bytes_in(self.timeouts(QUEUED), rate) + self.overload.load.2;
+        let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate) + self.overload.load.2;
         if held > budget {
             let text = format!("{leader} queues {held} bytes under steady overload; its budget is {budget}");
             self.report_violation(Oracle::Memory, text);
@@ -350,7 +355,7 @@ impl World {
 
     // ---- Goodput and resumption.
 
-    /// Samples the cluster, if it is time to.
+    /// Samples the cluster if a sample is due.
     #[inline]
     pub(super) fn check_overload(&mut self) {
         if self.overload.is_loaded && self.now() >= self.overload.next_sample && self.checks_overload() {
@@ -383,28 +388,31 @@ impl World {
         let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_alone() && now < end);
         let limited = leader.map(|leader| (leader, self.bottleneck(leader)));
         let Some((leader, rate)) = limited.filter(|(_, rate)| (1..=offered).contains(rate)) else {
-            return self.overload.stretch = None;
+            return self.overload.measurement = None;
         };
-        let (ramp, measured, disk) = (self.timeouts(RAMP), self.timeouts(MEASURED), self.throughput(leader));
-        let new = |from| Stretch { from, done, capacity: 0, snapshots: BTreeMap::new(), standing: u64::MAX };
-        let stretch = self.overload.stretch.get_or_insert_with(|| new(now + ramp));
-        if now <= stretch.from {
-            return *stretch = new(stretch.from);
+        let (ramp, measured, disk) =
+            (self.timeouts(RAMP_TIMEOUTS), self.timeouts(MEASURED_TIMEOUTS), self.throughput(leader));
+        let new = |from| Measurement { from, done, capacity: 0, snapshots: BTreeMap::new(), standing_queue: u64::MAX };
+        let measurement = self.overload.measurement.get_or_insert_with(|| new(now + ramp));
+        if now <= measurement.from {
+            return *measurement = new(measurement.from);
         }
         let node = self.processes[usize::from(leader.0)].node.as_ref();
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
-        stretch.capacity += bytes_in(interval, rate) / if has_learner { SHARE_BESIDE_LEARNER } else { 1 };
-        if now >= stretch.from + Span(measured.0 / 2) {
-            stretch.standing = stretch.standing.min(node.map_or(0, |node| node.queued_bytes() as u64));
+        measurement.capacity += bytes_in(interval, rate) / if has_learner { SHARE_BESIDE_LEARNER } else { 1 };
+        if now >= measurement.from + Span(measured.0 / 2) {
+            measurement.standing_queue =
+                measurement.standing_queue.min(node.map_or(0, |node| node.queued_bytes() as u64));
         }
-        if now < stretch.from + measured {
+        if now < measurement.from + measured {
             return;
         }
         // Snapshots take their share of a disk.
-        let snapshots = stretch.snapshots.values().max().copied().unwrap_or(0);
+        let snapshots = measurement.snapshots.values().max().copied().unwrap_or(0);
         let left = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
-        let (capacity, moved, standing) = (stretch.capacity.min(left), done - stretch.done, stretch.standing);
-        *stretch = new(now);
+        let (capacity, moved, standing_queue) =
+            (measurement.capacity.min(left), done - measurement.done, measurement.standing_queue);
+        *measurement = new(now);
         self.outcome.checks.count(Oracle::Goodput);
         if 2 * (moved + value) < capacity {
             let text = format!(
@@ -413,19 +421,19 @@ impl World {
             return self.report_violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links.
-        self.check_queue(leader, standing, rate.max(moved * 1_000_000_000 / measured.0));
+        self.check_queue(leader, standing_queue, rate.max(moved * 1_000_000_000 / measured.0));
     }
 
     fn check_resumption(&mut self) {
         let now = self.now();
-        let is_narrow = self.processes.iter().any(|it| it.impairment.bandwidth + it.impairment.throughput > 0);
-        let running: NodeSet = self.processes.iter().filter(|it| it.runs()).map(|it| it.id).collect();
+        let is_narrow = self.processes.iter().any(|item| item.impairment.bandwidth + item.impairment.throughput > 0);
+        let running: NodeSet = self.processes.iter().filter(|item| item.is_running()).map(|item| item.id).collect();
         let quorums = self.latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
         match self.overload.backlog {
             Backlog::Grows if now >= self.overload.load.0 && !is_narrow && can_serve => {
                 let (bytes, takes) = self.backlog();
-                let until = now + self.timeouts(RESUMES) + takes.times(2);
+                let until = now + self.timeouts(RESUME_TIMEOUTS) + takes.times(2);
                 self.overload.backlog = Backlog::Drains { since: now, until, bytes };
             }
             Backlog::Drains { since, until, bytes } if now > until => {
@@ -442,8 +450,8 @@ impl World {
         }
     }
 
-    /// The bytes that are left to move, and their time at the bottleneck. Writes that outlast their deadline are no
-    /// work. After a crash the quorum may need a member that lacks everything, as entries or as a snapshot.
+    /// The bytes that are left to move, and their time at the bottleneck. Writes that have timed out do not count.
+    /// After a crash the quorum may need a member that lacks everything, as entries or as a snapshot.
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.usual_rate(), self.scenario.cluster.client_deadline);
         let Overload { begun, ended, done, has_crashed, .. } = self.overload;

@@ -4,7 +4,7 @@
 //! keeps the lines that wait for a protocol event or for the end of a client's operation. Most events trigger nothing,
 //! so the first check is a single bit test.
 
-use crate::scenario::{Condition, EventKind, Line, Trigger, Who};
+use crate::scenario::{Condition, EventKind, Line, NodeSelector, Trigger};
 use iosdb_core::{Index, NodeId, View};
 
 /// A protocol event, reduced to the fields that triggers can match.
@@ -21,7 +21,7 @@ pub struct ProtocolEvent {
 
 /// A line that waits for a protocol event.
 #[derive(Debug)]
-struct Waiting {
+struct WaitingLine {
     line: usize,
     trigger: Trigger,
     seen: u32,
@@ -30,7 +30,7 @@ struct Waiting {
 /// The lines that have not acted yet.
 #[derive(Debug, Default)]
 pub struct Plan {
-    waiting: Vec<Waiting>,
+    waiting: Vec<WaitingLine>,
     /// Lines that wait for the end of an operation: client, operation number, line.
     after: Vec<(u8, u32, usize)>,
     /// A bit set of the event kinds that lines wait for: first the lines that act after the event, then those that act
@@ -59,7 +59,7 @@ impl Recording {
 }
 
 impl Plan {
-    /// Loads a scenario's lines. With a `grain`, the matching events are wanted even if no line waits for them.
+    /// Loads a scenario's lines. With a `recording`, the matching events are wanted even if no line waits for them.
     pub fn reset(&mut self, lines: &[Line], recording: Option<Recording>) {
         self.seen = recording.map_or(0, Recording::bits);
         self.waiting.clear();
@@ -68,12 +68,12 @@ impl Plan {
             match &line.condition {
                 Condition::At(_) => {}
                 Condition::Event(trigger) => {
-                    self.waiting.push(Waiting { line: position, trigger: trigger.clone(), seen: 0 });
+                    self.waiting.push(WaitingLine { line: position, trigger: trigger.clone(), seen: 0 });
                 }
                 Condition::After { client, operation } => self.after.push((*client, *operation, position)),
             }
         }
-        self.want();
+        self.update_wanted();
     }
 
     /// Drops all waiting lines.
@@ -92,7 +92,7 @@ impl Plan {
     /// leader.
     pub fn trigger(&mut self, event: &ProtocolEvent, leads: bool, before: bool) -> Vec<(usize, Trigger)> {
         let mut lines = Vec::new();
-        // Called for every event of a recorded run, most of which has no plan.
+        // Called forevery event of a recorded run, most of which has no plan.
         if self.waiting.is_empty() {
             return lines;
         }
@@ -109,7 +109,7 @@ impl Plan {
             !now
         });
         if !lines.is_empty() {
-            self.want();
+            self.update_wanted();
         }
         lines
     }
@@ -122,10 +122,10 @@ impl Plan {
         now.into_iter().map(|after| after.2).collect()
     }
 
-    fn want(&mut self) {
+    fn update_wanted(&mut self) {
         // Recorded events are seen before they take effect.
         self.wanted = [0, self.seen];
-        for Waiting { trigger, .. } in &self.waiting {
+        for WaitingLine { trigger, .. } in &self.waiting {
             self.wanted[usize::from(trigger.before)] |= bit(trigger.event);
         }
     }
@@ -133,9 +133,9 @@ impl Plan {
 
 fn matches(trigger: &Trigger, event: &ProtocolEvent, leads: bool) -> bool {
     let who = match trigger.who {
-        Who::Node(node) => node == event.node,
-        Who::Any => true,
-        Who::Leader => leads,
+        NodeSelector::Node(node) => node == event.node,
+        NodeSelector::Any => true,
+        NodeSelector::Leader => leads,
     };
     who && trigger.event == event.kind
         && trigger.index.is_none_or(|index| event.index == Some(Index(index)))
@@ -154,7 +154,7 @@ mod tests {
     use crate::scenario::{MessageKind, faults::Heal};
     use iosdb_core::Span;
 
-    fn trigger(who: Who, event: EventKind, nth: u32, before: bool) -> Line {
+    fn trigger(who: NodeSelector, event: EventKind, nth: u32, before: bool) -> Line {
         let trigger = Trigger { who, event, index: None, view: None, peer: None, nth, before, delay: Span::ZERO };
         Line { condition: Condition::Event(trigger), action: Heal {}.into() }
     }
@@ -165,10 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_waits_for_its_nth_match_and_acts_once() {
+    fn line_fires_once_at_its_nth_match() {
         let mut plan = Plan::default();
         let event = EventKind::Sends(MessageKind::Accept);
-        plan.reset(&[trigger(Who::Any, event, 2, false), trigger(Who::Node(NodeId(1)), event, 1, true)], None);
+        plan.reset(
+            &[trigger(NodeSelector::Any, event, 2, false), trigger(NodeSelector::Node(NodeId(1)), event, 1, true)],
+            None,
+        );
         assert!(plan.wants(event, false) && plan.wants(event, true));
         assert!(!plan.wants(EventKind::Receives(MessageKind::Accept), false));
         let mut fired = |node, before| {
@@ -186,7 +189,7 @@ mod tests {
     fn a_recording_of_everything_includes_events_that_no_trigger_waits_for() {
         let mut plan = Plan::default();
         let event = EventKind::Sends(MessageKind::Accept);
-        plan.reset(&[trigger(Who::Any, event, 1, false)], Some(Recording::Everything));
+        plan.reset(&[trigger(NodeSelector::Any, event, 1, false)], Some(Recording::Everything));
         assert_eq!(plan.trigger(&accept(0), false, false).len(), 1);
         assert!(plan.wants(event, true) && plan.wants(EventKind::Outputs, true), "although no trigger waits any more");
         plan.clear();
@@ -194,9 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_trigger_narrows_it() {
+    fn each_trigger_field_filters_events() {
         let check = |change: fn(&mut Trigger), fires: bool| {
-            let mut line = trigger(Who::Leader, EventKind::Sends(MessageKind::Accept), 1, false);
+            let mut line = trigger(NodeSelector::Leader, EventKind::Sends(MessageKind::Accept), 1, false);
             let Condition::Event(trigger) = &mut line.condition else { unreachable!() };
             change(trigger);
             let mut plan = Plan::default();
@@ -209,7 +212,7 @@ mod tests {
         check(|trigger| trigger.peer = Some(NodeId(9)), true);
         check(|trigger| trigger.peer = Some(NodeId(8)), false);
         check(|trigger| trigger.view = Some(View::ZERO), false);
-        check(|trigger| trigger.who = Who::Node(NodeId(0)), false);
+        check(|trigger| trigger.who = NodeSelector::Node(NodeId(0)), false);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub struct Process {
     pub incarnation: IncarnationNumber,
     /// The highest [level] of its program.
     pub level: u32,
-    /// Whether it takes no input for now.
+    /// Whether the process is paused.
     pub paused: bool,
     /// Items that wait for the end of a pause.
     pub held: Vec<Scheduled>,
@@ -51,11 +51,11 @@ pub struct Process {
     /// Set if an orderly shutdown was requested; with the time until the restart.
     pub stopping: Option<Option<Span>>,
     /// Whether the machine has no power, so that peers are not notified. False if only the process died.
-    pub powerless: bool,
+    pub is_powered_off: bool,
     /// The rate error of its clock in parts per million.
     pub skew: i64,
-    /// For each peer, the latest incarnation that this one has met.
-    pub met: Vec<Incarnation>,
+    /// For each peer, the latest incarnation that this member has seen.
+    pub peer_incarnations: Vec<Incarnation>,
     /// The incarnation in which its data directory was copied.
     pub copied: Option<Incarnation>,
     /// Whether its disk is in the latest state or an old copy.
@@ -77,7 +77,7 @@ pub struct Impairment {
     pub throughput: u64,
     /// Whether the disk has no free space.
     pub full: bool,
-    /// Whether the disk takes no writes.
+    /// Whether the disk blocks writes.
     pub blocked: bool,
     /// Whether the member reports wrong hashes of its state.
     pub miscounts: bool,
@@ -104,30 +104,31 @@ impl Process {
             impairment: Impairment::default(),
             failed: None,
             stopping: None,
-            powerless: true,
+            is_powered_off: true,
             skew: 0,
-            met: vec![Incarnation::default(); peers],
+            peer_incarnations: vec![Incarnation::default(); peers],
             copied: None,
             disk_version: DiskVersion::Current,
             is_spare: false,
         }
     }
 
-    /// Resets it to a machine that has never run, and keeps its allocations.
+    /// Resets the member to a machine that has never run, and keeps its allocations.
     pub fn reset(&mut self, peers: usize) {
         let (mut disk, mut held) = (std::mem::take(&mut self.disk), std::mem::take(&mut self.held));
-        let (mut links, mut met) = (std::mem::take(&mut self.links), std::mem::take(&mut self.met));
+        let (mut links, mut peer_incarnations) =
+            (std::mem::take(&mut self.links), std::mem::take(&mut self.peer_incarnations));
         disk.clear();
         held.clear();
         links.clear();
         links.resize(peers, None);
-        met.clear();
-        met.resize(peers, Incarnation::default());
-        *self = Process { disk, held, links, met, ..Process::new(self.id, 0) };
+        peer_incarnations.clear();
+        peer_incarnations.resize(peers, Incarnation::default());
+        *self = Process { disk, held, links, peer_incarnations, ..Process::new(self.id, 0) };
     }
 
     /// Whether a node runs here, paused or not.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.node.is_some()
     }
 }

@@ -1,42 +1,42 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
-//! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Whatever is executed
-//! from them must be what the members have executed. If the set contains a phase 1 quorum, everything that was ever
-//! chosen must be there, and so every acknowledged write.
+//! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Executing their logs
+//! must give the same results as on the members. If the set contains a phase 1 quorum, everything that was ever chosen
+//! must be there, and so every acknowledged write.
 //!
-//! In the middle of these runs, disks are also read without a seal, while their members go on. Such disks must not lead
-//! to a state, because the writes that follow would be missing in it.
+//! In the middle of these runs, disks are also read without a seal, while their members keep running. Such disks must
+//! not lead to a state, because the writes that follow would be missing in it.
 
 use super::{World, disk::Persistence};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
 use iosdb_core::{
     NodeId, NodeSet,
     journal::seal,
-    recover::{Recovery, Remains},
+    recover::{Recovery, SurvivingDisk},
 };
 
 /// Probability, per million, that a run is selected.
-const SELECTED: u32 = 100_000;
+const REBUILD_PPM: u32 = 100_000;
 
 impl World {
-    /// Whether disks are read in this run. A disk that has lost records without a trace is no witness.
+    /// Whether disks are read in this run. Runs in which a disk may lose records undetectably are excluded.
     fn rebuilds(&self) -> bool {
         let misleads = |action: &Action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_));
         !self.scenario.plan.iter().any(|line| misleads(&line.action))
-            && self.choose.chance(SELECTED, Stream::Sample, &[3])
+            && self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
     }
 
     /// Reads the disks of running members, which are not sealed.
-    pub(super) fn read_too_early(&mut self) {
+    pub(super) fn read_unsealed_disks(&mut self) {
         if self.rebuilds() {
             let everyone = self.processes.iter().map(|process| process.id).collect();
-            self.read_early = Some(self.read_disks(everyone));
+            self.unsealed_recovery = Some(self.read_disks(everyone));
         }
     }
 
-    /// Stops all members, seals and reads some disks, and checks what they lead to.
+    /// Stops all members, seals and reads some disks, and checks the recovered state.
     pub(super) fn rebuild(&mut self) {
-        if let Some(mut early) = self.read_early.take() {
+        if let Some(mut early) = self.unsealed_recovery.take() {
             // Batches that were not chosen by then may have been replaced since, so only the result counts.
             while early.execute_next().is_some() {}
             self.check_result(early);
@@ -46,19 +46,19 @@ impl World {
         }
         self.stop_all_disks();
         let choose = self.choose;
-        let is_left = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0)]);
-        let left: NodeSet = self.processes.iter().map(|process| process.id).filter(is_left).collect();
-        for id in left.iter() {
+        let survives = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0)]);
+        let survivors: NodeSet = self.processes.iter().map(|process| process.id).filter(survives).collect();
+        for id in survivors.iter() {
             let disk = &mut self.processes[usize::from(id.0)].disk;
             if let Ok(Some(action)) = seal(disk, None) {
                 disk.apply_now(action);
             }
         }
         let is_damaged = self.scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
-        let suffices = !is_damaged && self.budget.has_phase1_quorum(left.intersection(self.budget.core()));
-        let recovery = self.read_disks(left);
-        self.check_rebuilt(recovery, suffices);
-        if suffices {
+        let has_quorum = !is_damaged && self.budget.has_phase1_quorum(survivors.intersection(self.budget.core()));
+        let recovery = self.read_disks(survivors);
+        self.check_rebuilt(recovery, has_quorum);
+        if has_quorum {
             self.outcome.marks.insert(Mark::Rebuilt);
         }
     }
@@ -68,10 +68,10 @@ impl World {
         let choose = self.choose;
         let is_power = choose.chance(500_000, Stream::Sample, &[5]);
         for process in &mut self.processes {
-            let is_lost = |words: [u64; 4]| choose.chance(500_000, Stream::WriteEffect, &words);
+            let is_lost = |rng_key: [u64; 4]| choose.chance(500_000, Stream::WriteEffect, &rng_key);
             let id = process.id;
             if is_power {
-                process.disk.crash_power(|unsynced| match is_lost(Self::unsynced_words(id, unsynced)) {
+                process.disk.crash_power(|unsynced| match is_lost(Self::unsynced_key(id, unsynced)) {
                     true => Persistence::Lost,
                     false => Persistence::Kept,
                 });
@@ -88,7 +88,7 @@ impl World {
         for id in nodes.iter() {
             let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
             let disk = &mut self.processes[usize::from(id.0)].disk;
-            if let Ok(remains) = Remains::read(&config.configuration, &config.options, service, disk)
+            if let Ok(remains) = SurvivingDisk::read(&config.configuration, &config.options, service, disk)
                 && remains.identity.bootstrapped.is_some()
                 && let Err(why) = recovery.add(remains)
             {
@@ -99,9 +99,9 @@ impl World {
         recovery
     }
 
-    /// Executes what sealed disks decide, and compares it with the past of the cluster. With `suffices`, they must hold
-    /// everything.
-    fn check_rebuilt(&mut self, mut recovery: Recovery<AnyService>, suffices: bool) {
+    /// Executes the batches recovered from sealed disks, and compares the results with those of the cluster. With
+    /// `has_quorum`, they must hold everything.
+    fn check_rebuilt(&mut self, mut recovery: Recovery<AnyService>, has_quorum: bool) {
         self.outcome.checks.count(Oracle::Recovery);
         while let Some((index, digest)) = recovery.execute_next() {
             let state = recovery.state().expect("it has just executed a batch");
@@ -111,14 +111,14 @@ impl World {
                 return self.report_violation(Oracle::Recovery, text);
             }
         }
-        if suffices && !recovery.is_whole() {
+        if has_quorum && !recovery.is_whole() {
             let text = "the disks that are left contain a phase 1 quorum, and do not decide everything".to_string();
             return self.report_violation(Oracle::Recovery, text);
         }
         self.check_result(recovery);
     }
 
-    /// A state that is given out as whole has everything that was chosen.
+    /// A state that recovery reports as complete must contain everything that was chosen.
     fn check_result(&mut self, recovery: Recovery<AnyService>) {
         let (is_whole, chosen) = (recovery.is_whole(), self.ghost().chosen_prefix());
         if let Ok((state, _)) = recovery.finish()

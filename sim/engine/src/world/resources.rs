@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 const SECOND: u128 = 1_000_000_000;
 /// The size of a frame without its payloads.
-const FRAME: u64 = 40;
+const FRAME_OVERHEAD: u64 = 40;
 
 /// The time that `bytes` take at a rate.
 pub(super) fn time_for(bytes: u64, rate: u64) -> Span {
@@ -28,7 +28,7 @@ pub(super) fn bytes_in(time: Span, rate: u64) -> u64 {
     (u128::from(time.0) * u128::from(rate) / SECOND) as u64
 }
 
-/// The tightest of some limits.
+/// The lowest nonzero rate; zero if there is none.
 pub(super) fn tightest(rates: impl IntoIterator<Item = u64>) -> u64 {
     rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
 }
@@ -51,7 +51,7 @@ pub(super) struct Resources {
 /// The messages that wait for a processor, by self-clocked fair queueing (Golestani 1994).
 #[derive(Debug, Default)]
 struct Inbox {
-    /// By the processor time that their sender has had when they are done, and then in order of arrival.
+    /// Ordered by virtual finish time (the sender's total processor time), then by arrival.
     waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
     arrivals: u64,
     /// For each sender: the key of its latest message.
@@ -100,11 +100,11 @@ impl World {
     pub(super) fn depart(&mut self, link: (u8, u8), bytes: u64) -> Option<Time> {
         let (now, rate) = (self.now(), self.bandwidth(link));
         let nodes = self.scenario.cluster.nodes;
-        let family = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
-        let empty = self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
-        let (held, budget) = (bytes_in(empty.since(now), rate), family.buffer);
+        let settings = if link.0.max(link.1) < nodes { &self.scenario.network } else { &self.scenario.client_network };
+        let drained_at = self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
+        let (held, budget) = (bytes_in(drained_at.since(now), rate), settings.buffer);
         if held > budget {
-            self.see_overflow(link, held, budget);
+            self.observe_overflow(link, held, budget);
             return None;
         }
         Some(self.occupy(link, bytes))
@@ -113,12 +113,12 @@ impl World {
     /// Like [`World::depart`], for bytes that a window has limited already.
     pub(super) fn occupy(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let (now, takes) = (self.now(), time_for(bytes, self.bandwidth(link)));
-        let empty = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
-        *empty = now.max(*empty) + takes;
-        *empty
+        let drained_at = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
+        *drained_at = now.max(*drained_at) + takes;
+        *drained_at
     }
 
-    /// Like [`World::depart`] in any run. The size is computed only if it matters.
+    /// Like [`World::depart`], but also for runs without limits. The size is computed only if it matters.
     #[inline]
     pub(super) fn departure(&mut self, link: (u8, u8), bytes: impl FnOnce() -> u64) -> Option<Time> {
         if self.resources.are_finite { self.depart(link, bytes()) } else { Some(self.now()) }
@@ -126,28 +126,29 @@ impl World {
 
     /// Schedules the end of a disk operation that begins now: its bytes pass, and then its latency.
     pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
-        let (mut passed, position) = (self.now(), usize::from(id.0));
+        let (mut transferred_at, position) = (self.now(), usize::from(id.0));
         if self.resources.are_finite {
-            let action = self.processes[position].disk.under_way().find(|(other, _)| *other == op);
+            let action = self.processes[position].disk.in_flight().find(|(other, _)| *other == op);
             let action = action.expect("it was submitted").1;
             let (bytes, is_snapshot) = (disk_bytes(action), matches!(action.file(), FileId::Snapshot(_)));
             if bytes > 0 {
-                passed = passed.max(self.resources.disks[position]) + time_for(bytes, self.throughput(id));
-                self.resources.disks[position] = passed;
+                transferred_at =
+                    transferred_at.max(self.resources.disks[position]) + time_for(bytes, self.throughput(id));
+                self.resources.disks[position] = transferred_at;
             }
             if is_snapshot {
-                self.overload.see_snapshot_bytes(id, bytes);
+                self.overload.observe_snapshot_bytes(id, bytes);
             }
         }
         let node = (id, self.processes[position].incarnation);
-        self.queue.put(passed + latency, Class::Ready, Scheduled::DiskDone { node, op });
+        self.queue.put(transferred_at + latency, Class::Ready, Scheduled::DiskDone { node, op });
     }
 
     /// Passes a message to a member as soon as its processor has had the time for it.
     #[inline]
-    pub(super) fn read(&mut self, from: u8, to: NodeId, item: Scheduled) {
-        if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].runs() {
-            return self.hand_in(to, item);
+    pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
+        if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].is_running() {
+            return self.deliver_to_member(to, item);
         }
         let bytes = match &item {
             Scheduled::Deliver { message, .. } => message_bytes(message),
@@ -162,22 +163,25 @@ impl World {
         inbox.arrivals += 1;
         inbox.waiting.insert((*share, inbox.arrivals), (cost, item));
         if inbox.current.is_none() {
-            self.read_next(to);
+            self.process_next(to);
         }
     }
 
-    fn read_next(&mut self, id: NodeId) {
+    fn process_next(&mut self, id: NodeId) {
         let inbox = &mut self.resources.processors[usize::from(id.0)];
         let Some(((key, _), (cost, item))) = inbox.waiting.pop_first() else { return inbox.shares.clear() };
         inbox.current = Some((key, item));
-        self.later(Some(cost), Scheduled::Processed { node: (id, self.processes[usize::from(id.0)].incarnation) });
+        self.schedule_after(
+            Some(cost),
+            Scheduled::Processed { node: (id, self.processes[usize::from(id.0)].incarnation) },
+        );
     }
 
     /// A processor is done with a message.
     pub(super) fn processed(&mut self, id: NodeId) {
         let (_, item) = self.resources.processors[usize::from(id.0)].current.take().expect("it was scheduled");
-        self.read_next(id);
-        self.hand_in(id, item);
+        self.process_next(id);
+        self.deliver_to_member(id, item);
     }
 
     /// A member's process has ended, and with it the work that waited for it.
@@ -200,7 +204,7 @@ fn disk_bytes(action: &DiskAction) -> u64 {
     }
 }
 
-/// About the size of a message's frame.
+/// The approximate size of a message's frame.
 pub(super) fn message_bytes(message: &PeerMessage) -> u64 {
     let payloads = match message {
         PeerMessage::Accept { batch, .. }
@@ -215,11 +219,12 @@ pub(super) fn message_bytes(message: &PeerMessage) -> u64 {
         PeerMessage::SnapshotChunk { data, .. } => data.len(),
         _ => 0,
     };
-    FRAME + payloads as u64
+    FRAME_OVERHEAD + payloads as u64
 }
 
 pub(super) fn request_bytes(request: &ClientRequest) -> u64 {
-    FRAME + if let ClientRequest { body: Body::Write { payload, .. }, .. } = request { payload.len() as u64 } else { 0 }
+    FRAME_OVERHEAD
+        + if let ClientRequest { body: Body::Write { payload, .. }, .. } = request { payload.len() as u64 } else { 0 }
 }
 
 pub(super) fn response_bytes(response: &ClientResponse) -> u64 {
@@ -230,5 +235,5 @@ pub(super) fn response_bytes(response: &ClientResponse) -> u64 {
         | ClientResponse::SnapshotBlock { payload, .. } => payload.len(),
         _ => 0,
     };
-    FRAME + payload as u64
+    FRAME_OVERHEAD + payload as u64
 }

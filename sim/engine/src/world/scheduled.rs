@@ -1,7 +1,7 @@
 //! Items of the event queue: everything that is scheduled to happen, unless it is cancelled or its target has
 //! restarted.
 
-use super::{bulk_lane::Signal, claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
+use super::{bulk_lane::LaneSignal, claims::ClaimStep, faults::Occurrence, trace_event::MessageId, watches::WatchStep};
 use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
     ConnectionId, DiskResult, Input, NodeId, OpId,
@@ -23,7 +23,7 @@ pub enum Scheduled {
         message: PeerMessage,
     },
     /// A piece of bulk data arrives at a member, or its echo.
-    Signal(Signal),
+    LaneSignal(LaneSignal),
     Request {
         connection: ConnectionId,
         message_id: MessageId,
@@ -47,7 +47,7 @@ pub enum Scheduled {
         node: NodeId,
     },
     /// The answer to [`Scheduled::Connect`].
-    ConnectAnswered {
+    ConnectResult {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
         endpoint: usize,
@@ -60,7 +60,7 @@ pub enum Scheduled {
         connection: ConnectionId,
     },
     /// A member learns that a client has closed a connection.
-    HungUp {
+    ClientClosed {
         connection: ConnectionId,
         message_id: MessageId,
     },
@@ -107,7 +107,7 @@ pub enum Scheduled {
         op: OpId,
         result: DiskResult,
     },
-    /// The driver tells a node whether its disk takes no writes.
+    /// The driver tells a node whether its disk blocks writes.
     DiskBlocked {
         /// The member and its incarnation.
         node: (NodeId, IncarnationNumber),
@@ -184,11 +184,11 @@ impl Scheduled {
             Scheduled::Request { connection, .. } => (2, connection.0, 0),
             Scheduled::Response { connection, .. } => (3, connection.0, 0),
             Scheduled::Connect { client, endpoint, .. } => (4, u64::from(client.0), *endpoint as u64),
-            Scheduled::ConnectAnswered { client, endpoint, connection, .. } => {
+            Scheduled::ConnectResult { client, endpoint, connection, .. } => {
                 (5, u64::from(client.0), (*endpoint as u64) << 1 | u64::from(connection.is_some()))
             }
             Scheduled::Broken { connection } => (6, connection.0, 0),
-            Scheduled::HungUp { connection, .. } => (7, connection.0, 0),
+            Scheduled::ClientClosed { connection, .. } => (7, connection.0, 0),
             Scheduled::Link { node, peer, up } => (8, u64::from(node.0.0) << 8 | u64::from(peer.0.0), u64::from(*up)),
             Scheduled::Turn { node } => (9, u64::from(node.0), 0),
             Scheduled::Timer { node } => (10, u64::from(node.0), 0),
@@ -201,7 +201,7 @@ impl Scheduled {
             Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
             Scheduled::Transfer { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
-            Scheduled::Signal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
+            Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::Fresh { client } => (17, u64::from(*client), 0),
             Scheduled::Line { line, it } => (15, *line as u64, it.map_or(0, |node| u64::from(node.0) + 1)),
@@ -217,7 +217,7 @@ impl Scheduled {
         Some(match self {
             Scheduled::Deliver { from, message, .. } => Input::Peer { from, message },
             Scheduled::Request { connection, request, .. } => Input::Client { connection, request },
-            Scheduled::HungUp { connection, .. } | Scheduled::Unreadable { connection, .. } => {
+            Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
                 Input::Gone { connection }
             }
             Scheduled::Link { peer, up, .. } => Input::Link { peer: peer.0, up },

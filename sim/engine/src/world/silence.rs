@@ -1,8 +1,8 @@
 //! The first part of the liveness phase: clients are silent, and the healed core repairs itself.
 //!
-//! New writes hide faults. A batch that nobody repeats, a member that fetches only when it hears of a new batch, and a
-//! session that only traffic expires all recover with the next write. A real cluster may have no traffic for hours, and
-//! lose another member then. So nothing is written until
+//! New writes hide faults. A batch that is never resent, a member that fetches only when it learns of a new batch, and
+//! a session that only traffic expires all recover with the next write. A real cluster may have no traffic for hours,
+//! and lose another member then. So nothing is written until
 //! - a leader has opened its window,
 //! - all core members have the same commit index and have executed everything up to it,
 //! - all of them have entered the last epoch, and those that were removed have stopped,
@@ -25,11 +25,11 @@ use iosdb_core::{
     service::Service,
 };
 
-/// Sessions and leases must expire if their time to live is at most this part of the phase.
-const EXPIRY_PART: u64 = 4;
+/// Sessions and leases must expire if their time to live is at most the phase's length divided by this.
+const EXPIRY_DIVISOR: u64 = 4;
 
 impl World {
-    /// All clients fall silent. Requests and answers that are under way still arrive.
+    /// All clients fall silent. Requests and answers that are in flight still arrive.
     pub(super) fn begin_silence(&mut self) {
         for client in &mut self.clients {
             client.paused = true;
@@ -44,17 +44,17 @@ impl World {
             return false;
         }
         self.settled = Some(now + self.scenario.cluster.options.heartbeat);
-        self.unrepaired().is_none()
+        self.pending_repair().is_none()
     }
 
-    /// What the core still has to do without traffic.
-    pub(super) fn unrepaired(&self) -> Option<String> {
+    /// Describes a repair that the core has not finished, if any.
+    pub(super) fn pending_repair(&self) -> Option<String> {
         let leads = |status: &Status| status.role == Role::Leader;
         if !self.processes.iter().filter_map(|process| process.node.as_ref()).any(|node| leads(&node.status())) {
             return Some("no member leads".to_string());
         }
         let core = self.budget.core();
-        let hears_leader = !self.leader_is_cut_off();
+        let is_leader_in_core = !self.leader_is_cut_off();
         let last_epoch = self.last_epoch();
         let longest_lease = LEASE_MAX.max(self.scenario.workload.lease);
         let mut first: Option<Index> = None;
@@ -62,7 +62,7 @@ impl World {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
             let common = *first.get_or_insert(commit_index);
-            // A repair may need new entries. A leader proposes them only for a member that it hears and that votes.
+            // A repair may need new entries. A leader proposes them only for a reachable voter.
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
             let leader = self.resolve(Target::Leader, None);
             let is_cut_off = leader.is_some_and(|leader| is_cut(leader.0, id.0) || is_cut(id.0, leader.0));
@@ -72,15 +72,15 @@ impl World {
                 format!("has {unknown} unreadable records")
             } else if applied < commit_index {
                 format!("has executed up to {applied} of {commit_index}")
-            } else if hears_leader && node.epoch() != last_epoch {
+            } else if is_leader_in_core && node.epoch() != last_epoch {
                 format!("is in epoch {} of {last_epoch}", node.epoch())
-            } else if hears_leader && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
+            } else if is_leader_in_core && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
                 "was removed, and still runs".to_string()
-            } else if hears_leader && commit_index != common {
+            } else if is_leader_in_core && commit_index != common {
                 format!("has commit index {commit_index}, another member {common}")
-            } else if hears_leader && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
+            } else if is_leader_in_core && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {
                 format!("still has {sessions} sessions")
-            } else if hears_leader && node.service().next_expiry().is_some() && self.must_expire(longest_lease) {
+            } else if is_leader_in_core && node.service().next_expiry().is_some() && self.must_expire(longest_lease) {
                 "still has leases".to_string()
             } else {
                 continue;
@@ -93,7 +93,7 @@ impl World {
     /// Whether something with this time to live must have expired by the end of the phase.
     fn must_expire(&self, ttl: Span) -> bool {
         let Liveness::Core { within, .. } = self.scenario.liveness else { return false };
-        ttl.times(EXPIRY_PART) <= within
+        ttl.times(EXPIRY_DIVISOR) <= within
     }
 
     /// One more member of the core crashes: the leader half of the time.
@@ -103,10 +103,10 @@ impl World {
         let leader = self.resolve(Target::Leader, None).filter(|leader| core.contains(*leader) && draw(1, 0) == 0);
         let any = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
         let node = leader.unwrap_or(any);
-        // A client learns of a lost machine only when an attempt has taken too long.
+        // A client learns of a lost machine only when an attempt times out.
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
-        let power = draw(1, 2) == 0 && self.scenario.cluster.client_retry.times(EXPIRY_PART) <= within;
-        let back = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
+        let power = draw(1, 2) == 0 && self.scenario.cluster.client_retry.times(EXPIRY_DIVISOR) <= within;
+        let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // A client that knows no other member cannot learn of one.
         let known = |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
         let leaves = self.clients.iter().all(known) && self.budget.leave(node);
@@ -114,6 +114,6 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Crashed { node, power });
         }
-        self.stop(node, power, back.filter(|_| !leaves));
+        self.stop(node, power, restart_after.filter(|_| !leaves));
     }
 }

@@ -3,37 +3,37 @@
 use super::{World, client::Origin};
 use crate::{
     oracle::Oracle,
-    subject::{Call, Random, Request, Subject},
+    subject::{Call, Random, Request, ServiceUnderTest},
 };
 use bytes::Bytes;
 use iosdb_checker::history::{self, Answer, Data, Verb};
 use iosdb_core::{
-    client::{Ask, Outcome},
+    client::{ExecutionMode, Outcome},
     message::ReadMode,
 };
 
 impl World {
     /// A client submits a random request.
-    pub(super) fn submit_request(&mut self, subject: &Subject, name: u8, origin: Origin) {
-        let number = self.clients[usize::from(name)].begun + 1;
-        let (ask, bytes) = match (subject.request)(&mut Random::new(self.choose, name, number)) {
-            Request::Write(bytes) => (Ask::Write, bytes),
-            Request::Read(bytes) => (Ask::Read(ReadMode::Leader), bytes),
+    pub(super) fn submit_request(&mut self, subject: &ServiceUnderTest, client_id: u8, origin: Origin) {
+        let number = self.clients[usize::from(client_id)].begun + 1;
+        let (execution_mode, bytes) = match (subject.request)(&mut Random::new(self.choose, client_id, number)) {
+            Request::Write(bytes) => (ExecutionMode::Write, bytes),
+            Request::Read(bytes) => (ExecutionMode::Read(ReadMode::Leader), bytes),
         };
         assert!(!bytes.is_empty(), "a request has at least one byte");
         let request = Data(Bytes::from(bytes));
         let verbs = vec![Verb::Get { key: request.clone() }];
-        self.send_operation(name, (ask, request.0.clone()), verbs, origin, &request);
+        self.send_operation(client_id, (execution_mode, request.0.clone()), verbs, origin, &request);
     }
 
     /// Compares all answers with the model of the service, if it has one.
-    pub(super) fn check_subject(&mut self, subject: &Subject) {
+    pub(super) fn check_subject(&mut self, subject: &ServiceUnderTest) {
         let executed = self.executed();
         let operations = self.history.operations().iter().zip(&self.records);
         let calls = operations.map(|(operation, record)| Call {
             client: record.client,
             number: record.number,
-            is_read: record.ask != Ask::Write,
+            is_read: record.execution_mode != ExecutionMode::Write,
             request: &record.request,
             began: operation.began.event,
             ended: operation.deadline(),
@@ -50,10 +50,10 @@ impl World {
 }
 
 /// Converts an outcome to the form used in the history: the reply is a value.
-pub(super) fn past_of_subject(outcome: &Outcome) -> history::Outcome {
+pub(super) fn subject_history_outcome(outcome: &Outcome) -> history::Outcome {
     match outcome {
         Outcome::Done { revision, reply } => {
-            let answers = vec![Answer::Value { value: Data(reply.clone()), marks: None }];
+            let answers = vec![Answer::Value { value: Data(reply.clone()), metadata: None }];
             history::Outcome::Done { revision: Some(revision.0), answers }
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,

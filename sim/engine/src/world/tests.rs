@@ -6,7 +6,7 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Liveness, Workload},
 };
-use iosdb_checker::history::{Answer, Data, Marks, Outcome as ChangeLog, Verb};
+use iosdb_checker::history::{Answer, Data, Metadata, Outcome as HistoryOutcome, Verb};
 use iosdb_core::{
     ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, QuorumSpec, Revision, Span,
     journal::SnapshotSeal,
@@ -30,7 +30,7 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
 }
 
 #[test]
-fn equal_scenarios_give_equal_runs_whatever_ran_before_them() {
+fn reused_world_is_deterministic() {
     let mut world = World::default();
     for seed in 0..6 {
         let scenario = generate(Profile::Swarm, seed);
@@ -40,7 +40,7 @@ fn equal_scenarios_give_equal_runs_whatever_ran_before_them() {
 }
 
 #[test]
-fn a_trace_changes_nothing_and_every_message_comes_to_its_end() {
+fn tracing_does_not_change_the_run_and_accounts_for_messages() {
     let untraced = run(&calm());
     let (traced, trace) = trace_of(&calm());
     assert_eq!(traced, untraced);
@@ -57,7 +57,7 @@ fn a_trace_changes_nothing_and_every_message_comes_to_its_end() {
 }
 
 #[test]
-fn a_trace_of_hostile_runs_changes_nothing_and_is_in_order() {
+fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
     for seed in 0..12 {
         let scenario = generate(Profile::Swarm, seed);
         let (traced, trace) = trace_of(&scenario);
@@ -85,7 +85,7 @@ fn trace_of(scenario: &Scenario) -> (Outcome, Vec<TraceEvent>) {
 }
 
 #[test]
-fn another_seed_is_another_run() {
+fn different_seeds_give_different_digests() {
     let mut scenario = calm();
     let first = run(&scenario).digest;
     scenario.seed = mix(scenario.seed);
@@ -109,7 +109,7 @@ fn check(lines: &str, counters: &[(Counter, u64)]) -> Outcome {
 }
 
 #[test]
-fn a_crash_falls_between_two_outputs_and_loses_the_rest_of_the_step() {
+fn crash_between_outputs_drops_the_remaining_outputs() {
     use Counter::{CrashesMidStep, CrashesPower, Restarts};
     let before = "before any sends Accept nth=1 crash it power for=50ms";
     check(before, &[(CrashesPower, 1), (CrashesMidStep, 1), (Restarts, 1)]);
@@ -140,7 +140,7 @@ fn each_kind_of_fault_is_injected_and_counted() {
 }
 
 #[test]
-fn an_operator_who_retries_waits_for_a_leader_and_stops_at_the_wanted_epoch() {
+fn reconfigure_retries_until_the_target_epoch() {
     let once = planned("at 1ms change leader window=2");
     assert_eq!(once.counters.get(Counter::ChangesCommitted), 0, "nobody leads yet");
     check("at 1ms reconfigure until=1 every=50ms window=2", &[(Counter::ChangesCommitted, 1)]);
@@ -190,22 +190,22 @@ fn a_clog_affects_only_held_messages_and_ends_with_heal_or_the_safety_phase() {
 }
 
 #[test]
-fn a_full_link_loses_what_exceeds_it() {
+fn link_overflow_drops_messages() {
     let lines = "network queue=1";
     let outcome = check(lines, &[(Counter::MessagesDropped, 0)]);
     assert!(outcome.counters.get(Counter::MessagesOverflowed) > 0);
 }
 
 #[test]
-fn a_clock_jump_forward_starts_a_pre_vote_and_one_back_delays_it() {
-    let lone = |lines: &str| check(&format!("liveness off\n{lines}"), &[]).counters.get(Counter::PreVotes);
-    let calm = lone("at 1200ms heal");
+fn forward_clock_jump_starts_a_pre_vote_and_backward_jump_delays_it() {
+    let pre_votes = |lines: &str| check(&format!("liveness off\n{lines}"), &[]).counters.get(Counter::PreVotes);
+    let calm = pre_votes("at 1200ms heal");
     // One pre-vote starts at once, and its timer restarts from the new time.
-    assert!(lone("at 1200ms jump n0 2s\nat 1200ms jump n1 2s\nat 1200ms jump n2 2s") > calm);
+    assert!(pre_votes("at 1200ms jump n0 2s\nat 1200ms jump n1 2s\nat 1200ms jump n2 2s") > calm);
     // No messages arrive, and for half a second no clock advances.
     let cut = "at 1200ms cut n0>n1 n1>n0 n0>n2 n2>n0 n1>n2 n2>n1 for=600ms";
     let still: String = (0..3).map(|node| format!("\nat 1200ms jump n{node} -700ms")).collect();
-    assert!(lone(&format!("{cut}{still}")) < lone(cut));
+    assert!(pre_votes(&format!("{cut}{still}")) < pre_votes(cut));
 }
 
 #[test]
@@ -221,13 +221,13 @@ fn a_clock_jump_of_a_single_member_moves_log_time_and_ends_sessions() {
     };
     for (line, expired) in [("at 1200ms heal", 0), ("at 1200ms jump n0 30s", 2), ("at 1200ms jump n0 -30s", 0)] {
         assert_eq!(run_of(line, "off"), expired, "{line}");
-        // It heals, whether it stood still or not, and the silence ends every session.
+        // The clock heals, frozen or not, and every session expires in the silent phase.
         assert!(run_of(line, "within=20s") >= 2, "{line}");
     }
 }
 
 #[test]
-fn a_rotten_record_is_found_at_the_next_start_and_repaired_from_peers() {
+fn corrupt_record_is_detected_at_restart_and_repaired_from_peers() {
     use Counter::*;
     let lines = "at 1500ms rot n1 body index=2 bit\nat 1501ms crash n1 power for=50ms";
     check(lines, &[(RotBody, 1), (RottenFound, 1), (RottenRepaired, 1)]);
@@ -237,7 +237,7 @@ fn a_rotten_record_is_found_at_the_next_start_and_repaired_from_peers() {
 }
 
 #[test]
-fn damage_that_reads_as_something_else_or_not_at_all_is_found_as_well() {
+fn misdirected_writes_and_unreadable_sectors_are_detected() {
     use Counter::*;
     let lines = "at 1500ms rot n1 body index=2 misdirected\nat 1501ms crash n1 power for=50ms";
     check(lines, &[(RotBody, 1), (RottenFound, 1), (RottenRepaired, 1)]);
@@ -262,22 +262,22 @@ fn a_completely_damaged_log_file_is_repaired_from_peers() {
 fn an_old_copy_is_refused_once_the_others_have_met_a_later_incarnation() {
     use Counter::{CopiesKnown, CopiesRefused, CopiesTurnedAway, OpensRefused};
     let (core, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
-    let lives = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
+    let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
     let restore = "at 1600ms restore n2";
-    let lines = [core, copy, lives[0], lives[1], restore].join("\n");
+    let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(CopiesKnown, 1), (CopiesTurnedAway, 1), (OpensRefused, 1)]);
     // The others already know the incarnation that begins from the copy.
-    let outcome = planned(&[core, copy, lives[0], restore].join("\n"));
+    let outcome = planned(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
 
 #[test]
-fn an_old_copy_that_opens_after_it_was_refused_is_found() {
-    let (mut world, n0) = newborn();
+fn detects_start_from_rejected_old_copy() {
+    let (mut world, n0) = started_world();
     world.stop(n0, false, None);
-    world.processes[0].disk_version = lying_disk::DiskVersion::TurnedAway;
+    world.processes[0].disk_version = lying_disk::DiskVersion::Rejected;
     world.start(n0);
-    assert_eq!(found(&world), Some(Oracle::Health));
+    assert_eq!(violated_oracle(&world), Some(Oracle::Health));
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn a_full_disk_still_takes_writes_to_allocated_space() {
     // Each incarnation begins with a segment of its own, and waits for the space that it takes.
     let counters = filled("at 1200ms full n1 for=600ms\nat 1300ms crash n1 process for=10ms");
     assert!(counters.get(FilesWithoutRoom) > 1 && counters.get(Fenced) == 0 && counters.get(Restarts) == 1);
-    // Nothing is stored on disks that take no writes, and everything goes on when they do again.
+    // Nothing is stored on blocked disks, and the cluster resumes when they are unblocked.
     for nodes in [&["n1"][..], &["leader"], &["n0", "n1", "n2"]] {
         let lines: Vec<_> = nodes.iter().map(|node| format!("at 1200ms full {node} blocked for=1s")).collect();
         assert_eq!(filled(&lines.join("\n")).get(Fenced), 0);
@@ -313,7 +313,7 @@ fn a_full_disk_still_takes_writes_to_allocated_space() {
 }
 
 #[test]
-fn a_cluster_without_quorum_misses_its_bound() {
+fn detects_missed_liveness_deadline() {
     // The core is healed, but its links cannot deliver an answer in so short a time.
     let mut scenario = calm();
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::micros(10) };
@@ -322,46 +322,46 @@ fn a_cluster_without_quorum_misses_its_bound() {
 }
 
 #[test]
-fn a_core_whose_members_differ_at_the_end_is_found() {
+fn detects_core_that_does_not_converge() {
     // All client operations are done, but one core member has lost its state.
     let mut world = World::default();
     assert_eq!(world.run(&calm()).violation, None);
     world.settled = Some(world.now());
     assert!(world.is_done());
-    lose_one(&mut world);
+    lose_member_state(&mut world);
     assert!(!world.is_done());
     world.next_phase();
-    assert_eq!(found(&world), Some(Oracle::Liveness));
+    assert_eq!(violated_oracle(&world), Some(Oracle::Liveness));
 }
 
 /// One core member loses its state.
-fn lose_one(world: &mut World) {
+fn lose_member_state(world: &mut World) {
     let one = world.budget.core().iter().next().expect("a core has members");
     world.processes[usize::from(one.0)].node = None;
 }
 
 #[test]
-fn a_core_that_does_not_repair_itself_without_traffic_is_found() {
+fn detects_core_that_needs_traffic_to_repair() {
     let silent = |change: fn(&mut World)| {
         let mut world = World::default();
         assert_eq!(world.run(&calm()).violation, None);
         world.phase = Phase::Silence(world.now());
         change(&mut world);
-        let repaired = world.unrepaired().is_none();
+        let repaired = world.pending_repair().is_none();
         world.next_phase();
-        (repaired, found(&world))
+        (repaired, violated_oracle(&world))
     };
     assert!(silent(|_| {}).0);
-    assert_eq!(silent(lose_one), (false, Some(Oracle::Liveness)));
+    assert_eq!(silent(lose_member_state), (false, Some(Oracle::Liveness)));
     // The sessions are open for a minute. After a longer silence they would have to be gone.
-    let (repaired, found) =
+    let (repaired, oracle) =
         silent(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(3600) });
-    assert_eq!((repaired, found), (false, Some(Oracle::Liveness)));
+    assert_eq!((repaired, oracle), (false, Some(Oracle::Liveness)));
 }
 
 #[test]
-fn a_backup_that_cannot_be_restored_is_found() {
-    let (mut world, id) = newborn();
+fn detects_unrestorable_backup() {
+    let (mut world, id) = started_world();
     world.begin_backup(id);
     let ClientRequest { tag, body: Body::Admin(Admin::Snapshot { .. }), .. } =
         world.snapshot_request(id).expect("it runs")
@@ -370,14 +370,14 @@ fn a_backup_that_cannot_be_restored_is_found() {
     };
     let seal = SnapshotSeal { index: Index(9), state_hash: 7, block: 64, length: 3, checksum: 0 };
     let snapshot = Some(Box::new(DurableSnapshot { seal, revision: Revision(1) }));
-    world.see_backup(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
-    assert_eq!(found(&world), None);
-    world.see_backup(id, &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") });
-    assert_eq!(found(&world), Some(Oracle::Application));
+    world.on_backup_response(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
+    assert_eq!(violated_oracle(&world), None);
+    world.on_backup_response(id, &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") });
+    assert_eq!(violated_oracle(&world), Some(Oracle::Application));
 }
 
 /// A world in which nothing has happened except that n0 has started.
-fn newborn() -> (World, NodeId) {
+fn started_world() -> (World, NodeId) {
     let mut world = World::default();
     world.reset(&calm());
     world.begin();
@@ -386,55 +386,55 @@ fn newborn() -> (World, NodeId) {
     (world, NodeId(0))
 }
 
-fn found(world: &World) -> Option<Oracle> {
+fn violated_oracle(world: &World) -> Option<Oracle> {
     world.outcome.violation.as_ref().map(|violation| violation.oracle)
 }
 
 #[test]
-fn an_entry_that_is_recovered_beyond_the_window_of_its_leader_is_found() {
-    let (mut world, id) = newborn();
+fn detects_recovered_entry_beyond_the_window() {
+    let (mut world, id) = started_world();
     let window = Index(world.scenario.cluster.window);
     world.check_recovery_window(id, window);
-    assert_eq!(found(&world), None);
+    assert_eq!(violated_oracle(&world), None);
     world.check_recovery_window(id, window.next());
-    assert_eq!(found(&world), Some(Oracle::Window));
+    assert_eq!(violated_oracle(&world), Some(Oracle::Window));
 }
 
 #[test]
-fn a_node_stops_itself_for_a_failed_disk_and_for_nothing_else() {
+fn only_a_disk_error_justifies_fencing() {
     let disk = Fault::Disk { file: FileId::Identity, error: DiskError::Io };
     let other = Fault::Divergence { index: Index(1) };
     for (failed, fault, expected) in
         [(true, disk.clone(), None), (false, disk, Some(Oracle::Health)), (true, other, Some(Oracle::Health))]
     {
-        let (mut world, n0) = newborn();
+        let (mut world, n0) = started_world();
         world.processes[0].failed = failed.then_some(None);
         assert!(!world.perform(n0, world.processes[0].incarnation, Output::Fence(fault)));
-        assert_eq!(found(&world), expected);
+        assert_eq!(violated_oracle(&world), expected);
     }
-    let (mut world, n0) = newborn();
+    let (mut world, n0) = started_world();
     world.perform(n0, world.processes[0].incarnation, Output::Stopped);
-    assert_eq!(found(&world), Some(Oracle::Health));
+    assert_eq!(violated_oracle(&world), Some(Oracle::Health));
 }
 
 #[test]
-fn a_node_opens_unless_more_of_its_disk_is_damaged_than_it_must_survive() {
+fn node_opens_with_one_damaged_identity_slot_but_not_all() {
     for (slots, expected) in [(1, None), (6, Some(Oracle::Health))] {
-        let (mut world, n0) = newborn();
+        let (mut world, n0) = started_world();
         world.stop(n0, false, None);
         for slot in 0..slots {
             assert!(world.processes[0].disk.damage(FileId::Identity, slot * 4096, &[0xff; 4096]));
         }
         world.start(n0);
-        assert_eq!(found(&world), expected);
+        assert_eq!(violated_oracle(&world), expected);
     }
 }
 
 #[test]
-fn a_message_that_does_not_survive_its_encoding_is_found() {
+fn detects_failed_encoding_round_trip() {
     // A message that names this many disks is too large for a frame.
     for (disks, expected) in [(3, None), (1 << 20, Some(Oracle::Encoding))] {
-        let (mut world, n0) = newborn();
+        let (mut world, n0) = started_world();
         world.encoder = Some(Encoder::default());
         let (nonce, incarnation) = (DiskNonce(u128::MAX), Incarnation(1));
         let bootstrapped = Some((ClusterId(1), vec![nonce; disks]));
@@ -450,7 +450,7 @@ fn a_message_that_does_not_survive_its_encoding_is_found() {
         };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
         world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });
-        assert_eq!(found(&world), expected);
+        assert_eq!(violated_oracle(&world), expected);
         assert_eq!(world.outcome.checks.get(Oracle::Encoding), 1);
     }
 }
@@ -461,33 +461,33 @@ fn messages_of_clients_are_encoded_and_decoded_too() {
     for (bytes, expected) in [(3, None), (33 << 20, Some(Oracle::Encoding))] {
         let payload = bytes::Bytes::from(vec![7; bytes]);
         let connected = || {
-            let (mut world, n0) = newborn();
+            let (mut world, n0) = started_world();
             world.encoder = Some(Encoder::default());
             let node = (n0, world.processes[0].incarnation);
-            world.connections.push(Connection { client: (0, 1), endpoint: 0, node, broken: false, closed: false });
+            world.connections.push(SimConnection { client: (0, 1), endpoint: 0, node, broken: false, closed: false });
             (world, node, ConnectionId(0))
         };
         let (mut world, (n0, incarnation), connection) = connected();
         let response = ClientResponse::Read { tag: 1, revision: Revision(1), payload: payload.clone() };
         world.perform(n0, incarnation, Output::Reply { connection, response });
-        assert_eq!((found(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
+        assert_eq!((violated_oracle(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
         let (mut world, _, connection) = connected();
         world.send_request(connection, ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload }));
-        assert_eq!((found(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
+        assert_eq!((violated_oracle(&world), world.outcome.checks.get(Oracle::Encoding)), (expected, 1));
     }
 }
 
 #[test]
-fn a_damaged_frame_that_can_be_decoded_is_found() {
+fn detects_damaged_frame_that_decodes() {
     let request = ClientRequest::new(1, Admin::Status);
     let frame = Encoder::default().encode(&request).unwrap().concat();
     let mut world = World::default();
     for bits in 0..4000 {
-        world.refuse_damaged(&request, mix(bits));
+        world.check_damaged_frame(&request, mix(bits));
     }
-    assert_eq!(found(&world), None);
-    world.refuse::<ClientRequest>(frame);
-    assert_eq!((found(&world), world.outcome.checks.get(Oracle::Encoding)), (Some(Oracle::Encoding), 4001));
+    assert_eq!(violated_oracle(&world), None);
+    world.check_undecodable::<ClientRequest>(frame);
+    assert_eq!((violated_oracle(&world), world.outcome.checks.get(Oracle::Encoding)), (Some(Oracle::Encoding), 4001));
 }
 
 #[test]
@@ -507,25 +507,25 @@ fn members_reconnect_after_damaged_frames() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote_is_found_when_the_run_is_judged() {
+fn history_check_detects_unwritten_value() {
     for (value, expected) in [("a", None), ("b", Some(Oracle::Linearizability))] {
-        let (mut world, _) = newborn();
+        let (mut world, _) = started_world();
         let data = |text: &str| Data(text.to_string().into());
         let put = world.history.invoke(1, 0, vec![Verb::Put { key: data("k"), value: data("a") }]);
         let answers = vec![Answer::Written { modified: Some(1) }];
-        world.history.end(2, put, ChangeLog::Done { revision: Some(1), answers });
+        world.history.end(2, put, HistoryOutcome::Done { revision: Some(1), answers });
         let get = world.history.invoke(3, 0, vec![Verb::Get { key: data("k") }]);
-        let marks = Some(Marks { created: 1, modified: 1, version: 1 });
-        let answers = vec![Answer::Value { value: data(value), marks }];
-        world.history.end(4, get, ChangeLog::Done { revision: Some(1), answers });
+        let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
+        let answers = vec![Answer::Value { value: data(value), metadata }];
+        world.history.end(4, get, HistoryOutcome::Done { revision: Some(1), answers });
         world.check_history();
-        assert_eq!(found(&world), expected);
+        assert_eq!(violated_oracle(&world), expected);
         assert_eq!(world.outcome.checks.get(Oracle::Linearizability), 1);
     }
 }
 
 #[test]
-fn a_band_of_seeds_injects_every_kind_of_fault() {
+fn swarm_seeds_inject_every_kind_of_fault() {
     let mut counters = crate::outcome::Counters::default();
     let mut world = World::default();
     let mut never = Vec::new();
@@ -570,7 +570,7 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
 /// that reads, while another client writes through the next leader. If the clock errors are within the lease's bound,
 /// no read is stale. If they exceed it, a read is stale and the checker finds it.
 #[test]
-fn a_lease_holds_with_clocks_as_wrong_as_stated_and_breaks_beyond() {
+fn lease_is_safe_only_within_its_clock_error_bound() {
     let mut first_leader = String::new();
     for (node, others) in [("n0", "n1 n2"), ("n1", "n0 n2"), ("n2", "n0 n1")] {
         first_leader += &format!(
@@ -578,11 +578,11 @@ fn a_lease_holds_with_clocks_as_wrong_as_stated_and_breaks_beyond() {
              when {node} leads view=1.{node} in=500ms partition {node} c0 | {others} c1\n"
         );
     }
-    for (stated, good) in [("100000ppm", true), ("0ppm", false)] {
-        let (mut lease_reads, mut misled) = (0, 0);
+    for (clock_bound, is_safe) in [("100000ppm", true), ("0ppm", false)] {
+        let (mut lease_reads, mut stale_runs) = (0, 0);
         for seed in 0..80 {
             let text = format!(
-                "ios-scenario 1\ncluster clients=2 lease=3s/{stated} client_retry=100ms client_deadline=300ms \
+                "ios-scenario 1\ncluster clients=2 lease=3s/{clock_bound} client_retry=100ms client_deadline=300ms \
                  heartbeat=100ms election_timeout=3s\nseed {seed}\nclocks n0=100000 n1=100000 n2=100000\n\
                  workload ops=2000 keys=1 reads=100% think=10ms..30ms\n{first_leader}\
                  when any leads nth=2 crash c1\nwhen any leads nth=2 in=1ms c1 put k1 x\n\
@@ -591,18 +591,18 @@ fn a_lease_holds_with_clocks_as_wrong_as_stated_and_breaks_beyond() {
             let outcome = run(&text.parse().unwrap());
             lease_reads += outcome.counters.get(Counter::LeaseReads);
             if let Some(violation) = outcome.violation {
-                assert_eq!((violation.oracle, good), (Oracle::Read, false), "seed {seed}: {}", violation.text);
-                misled += 1;
+                assert_eq!((violation.oracle, is_safe), (Oracle::Read, false), "seed {seed}: {}", violation.text);
+                stale_runs += 1;
             }
         }
-        assert!(lease_reads > 1_000, "{stated}: {lease_reads} reads by lease");
-        assert_eq!(misled > 0, !good, "{stated}: {misled} runs in which a read misses a write");
+        assert!(lease_reads > 1_000, "{clock_bound}: {lease_reads} reads by lease");
+        assert_eq!(stale_runs > 0, !is_safe, "{clock_bound}: {stale_runs} runs in which a read misses a write");
     }
 }
 
 /// A leader that is paused for longer than its lease must not answer a read under it afterwards.
 #[test]
-fn a_paused_leader_finds_its_lease_over() {
+fn lease_of_paused_leader_expires() {
     let lines = "clocks n0=300\nwhen any leads in=600ms pause it for=700ms";
     let text = format!(
         "ios-scenario 1\ncluster lease=300ms/500ppm heartbeat=20ms election_timeout=300ms client_retry=200ms\nseed 3\n\

@@ -7,7 +7,7 @@ use super::{
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{DiskWork, Loss, MessageId, TraceEvent},
 };
-use crate::scenario::{End, event::Subject};
+use crate::scenario::{Endpoint, event::Subject};
 use iosdb_checker::history;
 use iosdb_core::{
     ConnectionId, DiskAction, NodeId, OpId,
@@ -32,9 +32,9 @@ impl World {
     }
 
     /// Converts an endpoint number of the network to an [`End`].
-    fn end(&self, number: u8) -> End {
+    fn end(&self, number: u8) -> Endpoint {
         let nodes = self.scenario.cluster.nodes;
-        if number < nodes { End::Node(NodeId(number)) } else { End::Client(number - nodes) }
+        if number < nodes { Endpoint::Node(NodeId(number)) } else { Endpoint::Client(number - nodes) }
     }
 
     #[cold]
@@ -73,7 +73,7 @@ impl World {
     pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Scheduled) {
         let Some(message_id) = message_id_of(item) else { return };
         let process = &self.processes[usize::from(to.0)];
-        let event = match (process.runs(), process.paused, process.held.len() < HELD_MAX) {
+        let event = match (process.is_running(), process.paused, process.held.len() < HELD_MAX) {
             (false, ..) => TraceEvent::Lost { message_id, why: Loss::Down },
             (true, true, true) => TraceEvent::Held { message_id },
             (true, true, false) => TraceEvent::Lost { message_id, why: Loss::Full },
@@ -84,8 +84,8 @@ impl World {
 
     /// An item arrives at a client.
     #[cold]
-    pub(super) fn trace_client_arrival(&mut self, name: u8, item: &Scheduled) {
-        let client = &self.clients[usize::from(name)];
+    pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
+        let client = &self.clients[usize::from(client_id)];
         let (paused, full) = (client.paused, client.held.len() >= HELD_MAX);
         match item {
             Scheduled::Response { message_id, .. } if paused && !full => {
@@ -95,9 +95,9 @@ impl World {
                 self.trace(TraceEvent::Lost { message_id: *message_id, why: Loss::Full })
             }
             Scheduled::Response { message_id, connection, .. } => {
-                let there = self.endpoint_of(*connection).is_some();
+                let is_open = self.endpoint_of(*connection).is_some();
                 let message_id = *message_id;
-                self.trace(if there {
+                self.trace(if is_open {
                     TraceEvent::Delivered { message_id }
                 } else {
                     TraceEvent::Lost { message_id, why: Loss::Gone }
@@ -105,7 +105,7 @@ impl World {
             }
             Scheduled::Broken { connection } if !paused && self.endpoint_of(*connection).is_some() => {
                 let node = self.connections[connection.0 as usize].node.0;
-                self.trace(TraceEvent::Broken { client: name, node });
+                self.trace(TraceEvent::Broken { client: client_id, node });
             }
             _ => {}
         }
@@ -115,19 +115,25 @@ impl World {
     #[cold]
     pub(super) fn trace_connection(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection {
-            let known = self.connections[connection.0 as usize];
-            self.trace(TraceEvent::Connected { client: known.client.0, node: known.node.0 });
+            let current = self.connections[connection.0 as usize];
+            self.trace(TraceEvent::Connected { client: current.client.0, node: current.node.0 });
         }
     }
 
     #[cold]
-    pub(super) fn trace_outcome(&mut self, client: u8, number: u32, outcome: &Outcome, past: Option<history::Outcome>) {
+    pub(super) fn trace_outcome(
+        &mut self,
+        client: u8,
+        number: u32,
+        outcome: &Outcome,
+        recorded: Option<history::Outcome>,
+    ) {
         let why = match outcome {
             Outcome::Done { .. } => None,
             Outcome::NotDone { why } => Some(why.to_string()),
             Outcome::Unknown { why } => Some(why.to_string()),
         };
-        let outcome = past.unwrap_or(history::Outcome::Unknown);
+        let outcome = recorded.unwrap_or(history::Outcome::Unknown);
         self.trace(TraceEvent::Ended { client, number, outcome, why });
     }
 
@@ -204,7 +210,7 @@ fn message_id_of(item: &Scheduled) -> Option<MessageId> {
         Scheduled::Deliver { message_id, .. }
         | Scheduled::Request { message_id, .. }
         | Scheduled::Response { message_id, .. }
-        | Scheduled::HungUp { message_id, .. } => Some(*message_id),
+        | Scheduled::ClientClosed { message_id, .. } => Some(*message_id),
         _ => None,
     }
 }

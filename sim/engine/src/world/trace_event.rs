@@ -22,7 +22,7 @@
 use super::{disk::CrashDamage, network::BlockId, scheduled::IncarnationNumber};
 use crate::{
     oracle::Violation,
-    scenario::{Action, End, event::Subject, faults::Slow},
+    scenario::{Action, Endpoint, event::Subject, faults::Slow},
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{
@@ -61,7 +61,7 @@ pub enum Loss {
     Damaged,
 }
 
-/// A fault of a member, or its end, in words.
+/// The description of a member's fault, or of its end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultText {
     /// One or a few words for a diagram.
@@ -88,8 +88,8 @@ pub enum TraceEvent {
     /// A message was handed to the network.
     Sent {
         message_id: MessageId,
-        from: End,
-        to: End,
+        from: Endpoint,
+        to: Endpoint,
         subject: Subject,
         text: String,
     },
@@ -149,12 +149,12 @@ pub enum TraceEvent {
     Stopped {
         node: NodeId,
     },
-    /// A member or a client takes no input for now.
+    /// A member or a client is paused.
     Paused {
-        end: End,
+        end: Endpoint,
     },
     Resumed {
-        end: End,
+        end: Endpoint,
     },
     /// A member was woken by its deadline or by the end of a loop iteration.
     Woken {
@@ -237,7 +237,7 @@ pub enum TraceEvent {
     CutOff {
         block: BlockId,
         /// Pairs of sender and receiver.
-        links: Vec<(End, End)>,
+        links: Vec<(Endpoint, Endpoint)>,
     },
     /// A cut has ended.
     CutEnded {
@@ -248,7 +248,7 @@ pub enum TraceEvent {
     Clogged {
         block: BlockId,
         /// Pairs of sender and receiver.
-        links: Vec<(End, End)>,
+        links: Vec<(Endpoint, Endpoint)>,
     },
     /// A clog has ended.
     ClogEnded {
@@ -257,7 +257,7 @@ pub enum TraceEvent {
     /// New priorities of messages apply.
     PrioritiesChanged {
         /// The extra delay of each listed link; all others have none.
-        behind: Vec<((End, End), Span)>,
+        behind: Vec<((Endpoint, Endpoint), Span)>,
     },
     /// A fault of a member took effect or ended. Faults that programs have to recognise have events of their own.
     Fault {

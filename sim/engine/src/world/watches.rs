@@ -68,11 +68,11 @@ impl Change {
 #[derive(Clone, Debug)]
 pub struct SimWatch {
     request: Bytes,
-    /// Every event before it has arrived.
+    /// Every event before this revision has arrived.
     next: Revision,
 }
 
-/// Something that a client does with a watch.
+/// A client's action on a watch.
 #[derive(Clone, Copy, Debug)]
 pub enum WatchStep {
     Begin { number: u8, from: Revision },
@@ -101,7 +101,7 @@ impl ChangeLog {
 
     /// Records a change. Returns false if it contradicts the changes before it.
     fn record(&mut self, change: Change) -> bool {
-        let fits = self.entries.as_mut().is_none_or(|entries| {
+        let is_consistent = self.entries.as_mut().is_none_or(|entries| {
             let key = change.after.key.clone();
             let before = if change.deleted { entries.remove(&key) } else { entries.insert(key, change.after.clone()) };
             let version = before.as_ref().map_or(0, |before| before.metadata.version) + 1;
@@ -111,7 +111,7 @@ impl ChangeLog {
             self.left_out.add(history::store::changes(change.revision), change.before.is_some(), !change.deleted);
         }
         self.changes.push(change);
-        fits
+        is_consistent
     }
 
     /// The recorded changes of some revisions that a watch asks for.
@@ -124,8 +124,8 @@ impl ChangeLog {
         })
     }
 
-    /// Removes the traces of claims and transfers from an outcome, because the history does not contain them.
-    pub fn without_others(&self, mut outcome: history::Outcome) -> history::Outcome {
+    /// Removes the effects of claims and transfers from an outcome, because the history does not contain them.
+    pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
         self.left_out.remove_from(&mut outcome);
         outcome
     }
@@ -136,7 +136,7 @@ impl ChangeLog {
     }
 
     /// Whether these are the entries with a prefix as they were at a revision.
-    pub fn was<'a>(&self, at: Revision, prefix: &[u8], pairs: impl Iterator<Item = Pair<'a>>) -> bool {
+    pub fn matches_at<'a>(&self, at: Revision, prefix: &[u8], pairs: impl Iterator<Item = Pair<'a>>) -> bool {
         let mut entries = BTreeMap::new();
         let changes = self.changes.iter().take_while(|change| change.revision <= at);
         for change in changes.filter(|change| change.after.key.starts_with(prefix)) {
@@ -169,23 +169,23 @@ impl World {
     /// The next changes that a member has executed and that are not recorded.
     fn new_changes(&mut self, id: NodeId) -> Option<Vec<u8>> {
         let store = self.processes[usize::from(id.0)].node.as_ref()?.service().store()?;
-        if store.revision() < self.past.next {
+        if store.revision() < self.change_log.next {
             return None;
         }
-        if store.oldest() > self.past.next {
-            self.past.gaps.push((self.past.next, store.oldest()));
-            (self.past.next, self.past.entries) = (store.oldest(), None);
+        if store.oldest() > self.change_log.next {
+            self.change_log.gaps.push((self.change_log.next, store.oldest()));
+            (self.change_log.next, self.change_log.entries) = (store.oldest(), None);
         }
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();
         let mut events = Vec::new();
-        self.past.next = store.events(&watch, self.past.next.into(), usize::MAX, &mut events).revision;
+        self.change_log.next = store.events(&watch, self.change_log.next.into(), usize::MAX, &mut events).revision;
         Some(events)
     }
 
     fn record_events(&mut self, id: NodeId, events: &[u8]) {
         for event in List::<Event<'_>>::new(events).items() {
             self.check_claim_change(&event);
-            if !self.past.record(Change::of(event)) {
+            if !self.change_log.record(Change::of(event)) {
                 let text = format!("{id} reports {event:?}, which does not follow from the changes before");
                 return self.report_violation(Oracle::Watch, text);
             }
@@ -194,29 +194,30 @@ impl World {
     }
 
     /// Lets a new client process begin its watches.
-    pub(super) fn begin_watches(&mut self, name: u8) {
-        let incarnation = self.clients[usize::from(name)].incarnation;
+    pub(super) fn begin_watches(&mut self, client_id: u8) {
+        let incarnation = self.clients[usize::from(client_id)].incarnation;
         for number in 0..self.scenario.workload.watches {
-            let words = [u64::from(name), u64::from(incarnation), u64::from(number)];
-            let at = self.now() + self.choose.span((Span::ZERO, Span(self.scenario.run.0 / 2)), Stream::Watch, &words);
+            let rng_key = [u64::from(client_id), u64::from(incarnation), u64::from(number)];
+            let at =
+                self.now() + self.choose.span((Span::ZERO, Span(self.scenario.run.0 / 2)), Stream::Watch, &rng_key);
             // Some watches begin at the first revision, some later, and some wait for a revision that is not there yet.
-            let from = Revision(self.choose.between(0, 40, Stream::Watch, &[words[0], words[1], words[2], 1]));
+            let from = Revision(self.choose.between(0, 40, Stream::Watch, &[rng_key[0], rng_key[1], rng_key[2], 1]));
             self.queue.put(
                 at,
                 Class::Ready,
-                Scheduled::Watch { client: (name, incarnation), step: WatchStep::Begin { number, from } },
+                Scheduled::Watch { client: (client_id, incarnation), step: WatchStep::Begin { number, from } },
             );
         }
     }
 
     /// The input for a client that begins, continues or ends a watch.
-    pub(super) fn watch_input(&mut self, name: u8, step: WatchStep) -> Option<ClientInput> {
-        let client = &mut self.clients[usize::from(name)];
+    pub(super) fn watch_input(&mut self, client_id: u8, step: WatchStep) -> Option<ClientInput> {
+        let client = &mut self.clients[usize::from(client_id)];
         match step {
             WatchStep::Begin { number, from } => {
                 let watch = WatchId(client.watches_begun);
                 client.watches_begun += 1;
-                let request = self.scenario.workload.watch(self.choose, name, number);
+                let request = self.scenario.workload.watch(self.choose, client_id, number);
                 client.watches.insert(watch, SimWatch { request: request.clone(), next: from });
                 self.outcome.counters.count(Counter::Watches);
                 Some(ClientInput::Watch { watch, payload: request, from })
@@ -229,68 +230,69 @@ impl World {
     }
 
     /// A client gets events.
-    pub(super) fn check_events(&mut self, name: u8, watch: WatchId, next: Revision, payload: &Bytes) {
+    pub(super) fn check_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
         self.outcome.checks.count(Oracle::Watch);
-        let client = &mut self.clients[usize::from(name)];
+        let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
         let Some(SimWatch { request, next: reached }) = client.watches.get_mut(&watch) else {
-            let text = format!("c{name} gets events of {watch:?}, which it has ended");
+            let text = format!("c{client_id} gets events of {watch:?}, which it has ended");
             return self.report_violation(Oracle::Watch, text);
         };
         let from = std::mem::replace(reached, next);
-        let asked = Watch::from_bytes(request).expect("the client has sent a valid watch");
+        let filter = Watch::from_bytes(request).expect("the client has sent a valid watch");
         let got: Vec<Change> = List::new(payload).items().map(Change::of).collect();
-        let mut expected: Vec<Change> = self.past.wanted(asked, from, next).cloned().collect();
-        expected.iter_mut().filter(|_| !asked.previous).for_each(|change| change.before = None);
+        let mut expected: Vec<Change> = self.change_log.wanted(filter, from, next).cloned().collect();
+        expected.iter_mut().filter(|_| !filter.previous).for_each(|change| change.before = None);
         let in_order = got.is_sorted_by_key(|change| change.revision);
         let mut known = got.clone();
-        known.retain(|change| self.past.is_known(change.revision));
-        expected.retain(|change| self.past.is_known(change.revision));
+        known.retain(|change| self.change_log.is_known(change.revision));
+        expected.retain(|change| self.change_log.is_known(change.revision));
         let within = got.iter().all(|change| (from..next).contains(&change.revision));
         if known != expected || !in_order || !within || next < from {
-            let text = format!("c{name} gets {got:?} for the revisions from {from} to {next}; they had {expected:?}");
+            let text =
+                format!("c{client_id} gets {got:?} for the revisions from {from} to {next}; they had {expected:?}");
             return self.report_violation(Oracle::Watch, text);
         }
         self.outcome.counters.add(Counter::WatchEvents, got.len() as u64);
-        let words = [u64::from(name), watch.0, next.0];
-        let ends = !got.is_empty() && self.choose.chance(20_000, Stream::Watch, &words);
+        let rng_key = [u64::from(client_id), watch.0, next.0];
+        let ends = !got.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
         let step = match ends {
             true => WatchStep::End { watch },
             false if payload.is_empty() => return,
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
-        let at = self.now() + self.choose.span((Span::ZERO, CONSUMES_WITHIN), Stream::Watch, &words);
-        self.queue.put(at, Class::Ready, Scheduled::Watch { client: (name, incarnation), step });
+        let at = self.now() + self.choose.span((Span::ZERO, CONSUMES_WITHIN), Stream::Watch, &rng_key);
+        self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// A watch has ended. That is right only if the events it lacks are compacted; then the client begins anew.
-    pub(super) fn watch_ended(&mut self, name: u8, watch: WatchId, why: &WatchEnd) {
-        let client = &mut self.clients[usize::from(name)];
+    /// A watch has ended. This is valid only if its missing events are compacted; the client then restarts the watch.
+    pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
+        let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
         let Some(SimWatch { next, .. }) = client.watches.remove(&watch) else { return };
         match why {
-            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= self.past.next => {
+            WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= self.change_log.next => {
                 self.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
                 let at = self.now() + CONSUMES_WITHIN;
-                self.queue.put(at, Class::Ready, Scheduled::Watch { client: (name, incarnation), step });
+                self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
             }
             WatchEnd::Closed => {}
             WatchEnd::Refused(refusal) => {
-                let text = format!("the watch of c{name} from {next} is refused: {refusal}");
+                let text = format!("the watch of c{client_id} from {next} is refused: {refusal}");
                 self.report_violation(Oracle::Watch, text);
             }
         }
     }
 
     /// The clients whose watches lack events.
-    pub(super) fn late_watchers(&self) -> impl Iterator<Item = u8> {
+    pub(super) fn lagging_watchers(&self) -> impl Iterator<Item = u8> {
         let lacks = |watch: &SimWatch| {
-            let asked = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
-            self.past.wanted(asked, watch.next, self.past.next).next().is_some()
+            let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
+            self.change_log.wanted(filter, watch.next, self.change_log.next).next().is_some()
         };
         let late = self.clients.iter().filter(move |client| client.watches.values().any(lacks));
-        late.map(|client| client.name)
+        late.map(|client| client.id)
     }
 }
 
@@ -321,7 +323,7 @@ mod tests {
         world.reset(&Scenario { seed: 7, ..Scenario::default() });
         world.begin();
         world.record_events(NodeId(0), &encode_list(&EVENTS));
-        world.past.next = Revision(5);
+        world.change_log.next = Revision(5);
         let (watch, request) = (WatchId(100), Watch::new(Keys::ALL).to_bytes());
         world.clients[0].watches.insert(watch, SimWatch { request, next: Revision(2) });
         assert_eq!(world.outcome.violation, None);
@@ -331,7 +333,7 @@ mod tests {
     /// Answers to a watch, each with the revision from which the next one continues.
     type Answers<'a> = &'a [(&'a [Event<'a>], u64)];
 
-    fn found(answers: Answers<'_>) -> Option<Oracle> {
+    fn violated_oracle(answers: Answers<'_>) -> Option<Oracle> {
         let (mut world, watch) = watched();
         for (events, next) in answers {
             world.check_events(0, watch, Revision(*next), &encode_list(events).into());
@@ -340,10 +342,10 @@ mod tests {
     }
 
     #[test]
-    fn every_broken_guarantee_of_a_watch_is_found() {
+    fn detects_each_violated_watch_guarantee() {
         let [a, b, c, d] = EVENTS;
-        assert_eq!(found(&[(&EVENTS, 5)]), None);
-        assert_eq!(found(&[(&[a], 3), (&[b, c], 4), (&[], 4), (&[d], 5)]), None);
+        assert_eq!(violated_oracle(&[(&EVENTS, 5)]), None);
+        assert_eq!(violated_oracle(&[(&[a], 3), (&[b, c], 4), (&[], 4), (&[d], 5)]), None);
         let broken: [(&str, Answers<'_>); 7] = [
             ("ordered", &[(&[b, c, a, d], 5)]),
             ("unique within an answer", &[(&[a, a, b, c, d], 5)]),
@@ -354,12 +356,12 @@ mod tests {
             ("progress never goes back", &[(&[a], 3), (&[], 2)]),
         ];
         for (guarantee, answers) in broken {
-            assert_eq!(found(answers), Some(Oracle::Watch), "{guarantee}");
+            assert_eq!(violated_oracle(answers), Some(Oracle::Watch), "{guarantee}");
         }
     }
 
     #[test]
-    fn a_change_that_does_not_follow_from_the_one_before_is_found() {
+    fn detects_inconsistent_change() {
         let (mut world, _) = watched();
         // The key exists, so its next version is 2, and there is a previous entry.
         world.record_events(NodeId(0), &encode_list(&[put(5, b"a")]));

@@ -9,105 +9,108 @@ const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'_> = Operation::Grant { lease: LeaseId::NONE, ttl: Span::secs(60) };
 
 /// A store with the key `n`, a lease, and `megabytes` of junk.
-fn full_store(megabytes: u8) -> Rig {
+fn full_store(megabytes: u8) -> Harness {
     let mut store = Store::new(Limits { state: QUOTA, ..Limits::default() });
     let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let mut apply = |operation: Operation<'_>| store.apply(&at, &encode_list(&[operation]), &mut Vec::new());
     apply(put(b"n", b"9"));
     apply(Operation::Grant { lease: LEASE, ttl: Span::secs(60) });
     (0..megabytes).for_each(|number| apply(put(&[b'j', number], &vec![0; 1 << 20])));
-    Rig { store, index: 1, ..Rig::default() }
+    Harness { store, index: 1, ..Harness::default() }
 }
 
-fn admit(rig: &Rig, operations: &[Operation<'_>]) -> Result<(), RequestError> {
-    rig.store.check(Access::Write, &encode_list(operations))
+fn admit(harness: &Harness, operations: &[Operation<'_>]) -> Result<(), RequestError> {
+    harness.store.check(Access::Write, &encode_list(operations))
 }
 
 /// A transaction whose condition holds.
-fn admit_branches(rig: &Rig, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), RequestError> {
+fn admit_branches(harness: &Harness, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), RequestError> {
     let (then, otherwise) = (encode_list(&[then]), encode_list(&[otherwise]));
-    admit(rig, &[Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(&otherwise) }])
+    admit(
+        harness,
+        &[Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(&otherwise) }],
+    )
 }
 
 #[test]
 fn the_quota_blocks_only_growth() {
-    let rig = full_store(2);
+    let harness = full_store(2);
     let sequential = Operation::PutSequential { prefix: b"", value: b"", lease: LeaseId::NONE };
     let long_with_lease = Operation::put_with_lease(b"event", &[0; 600], LEASE);
     let new_counter = Operation::Increment { key: b"m", by: 1 };
     for growth in [put(b"new", b""), put(b"n", &[0; 100]), new_counter, sequential, long_with_lease] {
-        assert_eq!(admit(&rig, &[growth]), FULL, "{growth:?}");
+        assert_eq!(admit(&harness, &[growth]), FULL, "{growth:?}");
     }
     let lock = Operation::put_with_lease(b"lock/7", b"host", LEASE);
     let delete = Operation::delete(b"j\0");
     for allowed in [delete, put(b"n", b"10"), Operation::Increment { key: b"n", by: 1 }, GRANT, lock] {
-        assert_eq!(admit(&rig, &[allowed]), Ok(()), "{allowed:?}");
+        assert_eq!(admit(&harness, &[allowed]), Ok(()), "{allowed:?}");
     }
-    assert_eq!(admit(&rig, &[delete, put(b"renamed", &[0; 1000])]), Ok(()));
-    assert_eq!(admit_branches(&rig, delete, put(b"new", b"")), Ok(()));
-    assert_eq!(admit_branches(&rig, put(b"new", b""), delete), FULL);
+    assert_eq!(admit(&harness, &[delete, put(b"renamed", &[0; 1000])]), Ok(()));
+    assert_eq!(admit_branches(&harness, delete, put(b"new", b"")), Ok(()));
+    assert_eq!(admit_branches(&harness, put(b"new", b""), delete), FULL);
 }
 
 #[test]
-fn the_reserve_is_bounded_and_comes_back() {
-    let mut rig = full_store(1);
+fn reserve_is_bounded_and_reclaimed() {
+    let mut harness = full_store(1);
     let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
     let admitted = (0..10_000u32).take_while(|number| {
         let request = encode_list(&[Operation::put_with_lease(&number.to_be_bytes(), b"", LEASE)]);
-        let admitted = rig.store.check(Access::Write, &request);
-        admitted.inspect(|()| rig.store.apply(&at, &request, &mut Vec::new())).is_ok()
+        let admitted = harness.store.check(Access::Write, &request);
+        admitted.inspect(|()| harness.store.apply(&at, &request, &mut Vec::new())).is_ok()
     });
     assert_eq!(admitted.count(), 1031, "256 KiB");
-    assert_eq!(admit(&rig, &[GRANT]), FULL);
-    rig.run(&[Operation::Revoke { lease: LEASE }]);
-    assert_eq!((admit(&rig, &[GRANT]), rig.store.reserved_bytes), (Ok(()), 0));
+    assert_eq!(admit(&harness, &[GRANT]), FULL);
+    harness.run(&[Operation::Revoke { lease: LEASE }]);
+    assert_eq!((admit(&harness, &[GRANT]), harness.store.reserved_bytes), (Ok(()), 0));
 }
 
 #[test]
 fn above_the_ceiling_only_the_reserve_and_requests_that_cannot_grow_are_admitted() {
-    let rig = full_store(65);
+    let harness = full_store(65);
     let delete = Operation::delete(b"j\0");
-    assert_eq!(admit(&rig, &[put(b"n", b"10")]), FULL);
-    assert_eq!(admit(&rig, &[delete, put(b"renamed", b"")]), FULL);
-    assert_eq!(admit_branches(&rig, delete, put(b"new", b"")), FULL);
+    assert_eq!(admit(&harness, &[put(b"n", b"10")]), FULL);
+    assert_eq!(admit(&harness, &[delete, put(b"renamed", b"")]), FULL);
+    assert_eq!(admit_branches(&harness, delete, put(b"new", b"")), FULL);
     for allowed in [delete, put(b"n", b"8"), GRANT] {
-        assert_eq!(admit(&rig, &[allowed]), Ok(()), "{allowed:?}");
+        assert_eq!(admit(&harness, &[allowed]), Ok(()), "{allowed:?}");
     }
 }
 
 #[test]
 fn above_the_ceiling_a_key_cannot_leave_the_reserve_by_losing_its_lease() {
     for (megabytes, verdict) in [(1, Ok(())), (65, FULL)] {
-        let mut rig = full_store(megabytes);
+        let mut harness = full_store(megabytes);
         let at = Applied { index: Index(2), position: 0, log_time: Time::ZERO, caller: Default::default() };
         let attach = Operation::put_with_lease(b"k", b"v", LEASE);
-        rig.store.apply(&at, &encode_list(&[attach]), &mut Vec::new());
-        assert_eq!((admit(&rig, &[put(b"k", b"v")]), admit(&rig, &[attach])), (verdict, Ok(())));
+        harness.store.apply(&at, &encode_list(&[attach]), &mut Vec::new());
+        assert_eq!((admit(&harness, &[put(b"k", b"v")]), admit(&harness, &[attach])), (verdict, Ok(())));
     }
 }
 
 #[test]
 fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     let set = |kind, is_active| Operation::Alarm { alarm: Alarm { member: 3, kind }, is_active };
-    rig.check(&[set(AlarmKind::NoSpace, true)], 1, "done");
-    assert_eq!(admit(&rig, &[put(b"k", b"")]), Err(RequestError::Alarm(AlarmKind::NoSpace)));
-    assert_eq!((admit(&rig, &[DELETE]), admit(&rig, &[GET])), (Ok(()), Ok(())));
-    rig.check(&[set(AlarmKind::Corrupt, true)], 1, "done");
-    assert_eq!(admit(&rig, &[DELETE]), Err(RequestError::Alarm(AlarmKind::Corrupt)));
-    assert_ne!(rig.store.fingerprint(), Store::default().fingerprint());
+    harness.check(&[set(AlarmKind::NoSpace, true)], 1, "done");
+    assert_eq!(admit(&harness, &[put(b"k", b"")]), Err(RequestError::Alarm(AlarmKind::NoSpace)));
+    assert_eq!((admit(&harness, &[DELETE]), admit(&harness, &[GET])), (Ok(()), Ok(())));
+    harness.check(&[set(AlarmKind::Corrupt, true)], 1, "done");
+    assert_eq!(admit(&harness, &[DELETE]), Err(RequestError::Alarm(AlarmKind::Corrupt)));
+    assert_ne!(harness.store.fingerprint(), Store::default().fingerprint());
 
-    let (mut copy, mut head) = (rig.store.blank(), Vec::new());
-    rig.store.snapshot_begin();
-    assert_eq!(rig.store.snapshot_next(&mut head), Captured::Taken);
+    let (mut copy, mut head) = (harness.store.blank(), Vec::new());
+    harness.store.snapshot_begin();
+    assert_eq!(harness.store.snapshot_next(&mut head), Captured::Taken);
     assert!(is_head(&head) && copy.restore(&head));
-    assert_eq!((copy.usage().alarms.len(), copy.fingerprint()), (2, rig.store.fingerprint()));
+    assert_eq!((copy.usage().alarms.len(), copy.fingerprint()), (2, harness.store.fingerprint()));
     copy.prepare_restore(RestoredLeases::Drop);
     assert_eq!(copy.usage().alarms, [], "a restored cluster has none");
 
     for kind in [AlarmKind::NoSpace, AlarmKind::Corrupt] {
-        assert_eq!(admit(&rig, &[set(kind, false)]), Ok(()));
-        rig.run(&[set(kind, false)]);
+        assert_eq!(admit(&harness, &[set(kind, false)]), Ok(()));
+        harness.run(&[set(kind, false)]);
     }
-    assert_eq!(admit(&rig, &[put(b"k", b"")]), Ok(()));
+    assert_eq!(admit(&harness, &[put(b"k", b"")]), Ok(()));
 }

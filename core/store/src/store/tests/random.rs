@@ -57,8 +57,8 @@ fn random_request(random: &mut Random) -> Vec<u8> {
     encode_list(&[alone])
 }
 
-/// Restores a snapshot that is taken while the store goes on.
-fn restored(store: &mut Rig, random: &mut Random) -> Store {
+/// Restores a snapshot that is taken while the store applies more requests.
+fn restored(store: &mut Harness, random: &mut Random) -> Store {
     let expected = store.store.clone();
     let mut copy = store.store.blank();
     store.store.snapshot_begin();
@@ -66,7 +66,7 @@ fn restored(store: &mut Rig, random: &mut Random) -> Store {
         let mut part = Vec::new();
         match store.store.snapshot_next(&mut part) {
             Captured::Taken => assert!(copy.restore(&part), "{part:?}"),
-            Captured::Passed => {}
+            Captured::Skipped => {}
             Captured::End => break,
         }
         if random.below(3) == 0 {
@@ -86,19 +86,19 @@ fn restored(store: &mut Rig, random: &mut Random) -> Store {
 fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
     for seed in 0..30 {
         let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
-        let mut rig = Rig::default();
+        let mut harness = Harness::default();
         let mut states: BTreeMap<Revision, String> = BTreeMap::new();
         for step in 0..300 {
-            rig.log_time = rig.log_time + Span::millis(random.below(400));
-            states.insert(rig.store.revision(), state(&rig.store, Revision(0)));
-            rig.raw(&random_request(&mut random));
+            harness.log_time = harness.log_time + Span::millis(random.below(400));
+            states.insert(harness.store.revision(), state(&harness.store, Revision(0)));
+            harness.raw(&random_request(&mut random));
             if random.below(50) == 0 {
-                let revision = Revision(rig.store.revision().0.saturating_sub(random.below(50)));
-                rig.run(&[Operation::Compact { revision }]);
+                let revision = Revision(harness.store.revision().0.saturating_sub(random.below(50)));
+                harness.run(&[Operation::Compact { revision }]);
             }
             if step % 100 == 99 {
-                let mut copy = restored(&mut rig, &mut random);
-                copy.taking = None;
+                let mut copy = restored(&mut harness, &mut random);
+                copy.snapshotting = None;
                 let from = copy.history.compacted();
                 let known: Vec<_> = states.range(from..copy.revision()).collect();
                 assert!(step == 0 || !known.is_empty());
@@ -108,9 +108,9 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
                 // States that came while the snapshot was taken were not recorded.
                 states.clear();
             }
-            let oldest = rig.store.history.compacted();
+            let oldest = harness.store.history.compacted();
             for (revision, expected) in states.range(oldest..) {
-                assert_eq!(state(&rig.store, *revision), *expected, "seed {seed}, revision {revision}");
+                assert_eq!(state(&harness.store, *revision), *expected, "seed {seed}, revision {revision}");
             }
         }
     }
@@ -118,14 +118,14 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
 
 #[test]
 fn a_busy_keys_old_revisions_are_found_quickly_and_correctly() {
-    let mut rig = Rig::default();
+    let mut harness = Harness::default();
     let last = 5_000;
     for value in 0..last {
         let at = Applied { index: Index(value), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        rig.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
+        harness.store.apply(&at, &encode(&[put(b"k", value.to_string().as_bytes())]).unwrap(), &mut Vec::new());
     }
     for value in (0..last).step_by(37).chain([last - 1]) {
         let revision = value + 2;
-        assert_eq!(state(&rig.store, Revision(revision)), format!("k={value}@2.{revision}.{}", value + 1));
+        assert_eq!(state(&harness.store, Revision(revision)), format!("k={value}@2.{revision}.{}", value + 1));
     }
 }

@@ -7,7 +7,7 @@ use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, LeaseId, Node,
     NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Span, Stamp, Time,
     backup::*,
-    service::{Answer, Machine, Restorer, Service, Snapshotter},
+    service::{CommandResult, Machine, Restorer, Service, Snapshotter},
 };
 
 /// A time of day in 2026, in microseconds.
@@ -18,7 +18,7 @@ fn configuration() -> Configuration {
     Configuration::new(ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() }).unwrap()
 }
 
-fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<Answer> {
+fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<CommandResult> {
     let mut answers = Vec::new();
     machine.apply(machine.applied().next(), batch, &mut vec![], &mut answers);
     answers
@@ -29,10 +29,10 @@ fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId 
     let mut submit = |command: Command| {
         let mut batch = BatchBuilder::default();
         batch.push(&command);
-        let stamp = Stamp::of_nobody(machine.log_time() + Span::millis(1));
+        let stamp = Stamp::without_leader(machine.log_time() + Span::millis(1));
         apply(machine, &batch.finish(stamp)).remove(0)
     };
-    let Answer::Registered { session, .. } = submit(Command::Register) else { panic!("there is no session") };
+    let CommandResult::Registered { session, .. } = submit(Command::Register) else { panic!("there is no session") };
     for (operation, sequence) in operations.iter().zip(1..) {
         let payload = encode(slice::from_ref(operation)).unwrap();
         submit(Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload });
@@ -59,16 +59,16 @@ fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
 }
 
 /// The rest of a snapshot.
-fn stream(mut taking: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
+fn stream(mut snapshotting: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
     let mut stream = Vec::new();
-    while !taking.is_over() {
-        stream.extend(taking.block(machine, 64, <[u8]>::to_vec).unwrap_or_default());
+    while !snapshotting.is_over() {
+        stream.extend(snapshotting.block(machine, 64, <[u8]>::to_vec).unwrap_or_default());
     }
     stream
 }
 
 #[test]
-fn every_member_waits_with_the_same_state() {
+fn restored_members_have_equal_state_before_start() {
     let configuration = configuration();
     let restoration = |node: NodeId, leases| {
         Restoration::new(node, &configuration, state(LeaseId(7)), leases, u64::from(node.0)).unwrap()
@@ -83,7 +83,7 @@ fn every_member_waits_with_the_same_state() {
         let config = NodeConfig { node, configuration: configuration.clone(), options: Options::default() };
         let opened = Node::open(config, Store::default(), 1, Time::ZERO, &mut disk).unwrap();
         let status = opened.status();
-        assert_eq!((status.applied, status.sessions), (Index(4 + DISTANCE), 0));
+        assert_eq!((status.applied, status.sessions), (Index(4 + RESTORE_GAP), 0));
         assert_eq!((opened.origin(), opened.service().len()), (Origin::Waiting { highest: 4 }, 2));
         assert_eq!(genesis(node, RestoredLeases::Keep), genesis(NodeId(0), RestoredLeases::Keep));
         assert_ne!(genesis(node, RestoredLeases::Keep), genesis(node, RestoredLeases::Drop));
@@ -97,7 +97,7 @@ fn every_member_waits_with_the_same_state() {
 }
 
 #[test]
-fn no_number_repeats_whichever_backup_is_restored_however_often() {
+fn repeated_restores_never_reuse_revisions_or_lease_ids() {
     let mut backups = vec![state(LeaseId(7))];
     let mut last = (Revision(0), LeaseId::NONE, SessionId { index: Index::ZERO, position: 0 });
     for round in 0..40 {
@@ -127,19 +127,19 @@ fn only_the_first_start_counts() {
 }
 
 #[test]
-fn a_wrong_clock_still_continues_above_the_backup() {
+fn revisions_continue_above_backup_despite_wrong_clock() {
     for highest in [1, NOON, 1 << 52] {
         for unix_ns in [0, 60_000_000_000, (NOON - 1) * 1000, NOON * 1000, u64::MAX] {
             let first = first_number(highest, unix_ns);
             assert!(first > highest && first < 1 << 53, "{highest} at {unix_ns}");
-            assert!(clock_number(highest, unix_ns).is_some() || first >= highest + DISTANCE);
+            assert!(clock_number(highest, unix_ns).is_some() || first >= highest + RESTORE_GAP);
         }
     }
     assert!(first_number(1 << 52, (NOON + 5) * 1000) > first_number(1 << 52, NOON * 1000));
 }
 
 #[test]
-fn leases_get_new_ids_and_their_whole_time_unless_they_are_dropped() {
+fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
     // The second id is the one that the counter begins with.
     for old in [LeaseId(7), LeaseId(NOON)] {
         let mut machine = started(&state(old), RestoredLeases::Keep, NOON);
@@ -148,7 +148,7 @@ fn leases_get_new_ids_and_their_whole_time_unless_they_are_dropped() {
         assert_eq!(machine.service().next_expiry(), Some(end));
         run(&mut machine, &[Operation::Revoke { lease: old }]);
         assert_eq!(machine.service().get(b"b").unwrap().0, b"2");
-        apply(&mut machine, &BatchBuilder::default().finish(Stamp::of_nobody(end)));
+        apply(&mut machine, &BatchBuilder::default().finish(Stamp::without_leader(end)));
         assert_eq!((machine.service().get(b"b"), machine.service().len()), (None, 1));
     }
     let machine = started(&state(LeaseId(7)), RestoredLeases::Drop, NOON);
@@ -161,11 +161,11 @@ fn snapshots_hold_the_state_before_and_after_the_start() {
     let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
     for _ in 0..2 {
         let before = machine.clone();
-        let taking = Snapshotter::begin(&mut machine, &history);
+        let snapshotting = Snapshotter::begin(&mut machine, &history);
         apply(&mut machine, &Batch::start(NOON * 1000));
         run(&mut machine, &[Operation::put(b"a", b"2")]);
         let mut restorer = Restorer::begin(&before, &configuration());
-        restorer.take(&stream(taking, &mut machine)).unwrap();
+        restorer.take(&stream(snapshotting, &mut machine)).unwrap();
         let (restored, _) = restorer.finish(before.applied(), before.state_hash()).unwrap();
         assert_eq!((restored.origin(), restored.service()), (before.origin(), before.service()));
     }
@@ -176,8 +176,8 @@ fn a_backup_has_only_the_current_state_and_restores_like_the_whole_snapshot() {
     let mut machine = state(LeaseId(7));
     let delete = Operation::Delete { keys: Keys::One(b"c"), limit: 1, previous: true };
     run(&mut machine, &[Operation::put(b"c", b"secret"), delete, Operation::put(b"a", b"now")]);
-    let taking = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
-    let whole = stream(taking, &mut machine);
+    let snapshotting = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
+    let whole = stream(snapshotting, &mut machine);
     let secrets = |bytes: &[u8]| bytes.windows(6).filter(|window| window == b"secret").count();
     assert_eq!(secrets(&whole), 2, "in a reply and in the history");
     for size in [1, 7, whole.len()] {

@@ -5,11 +5,11 @@ use alloc::{format, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
     BatchBuilder, Command, Index, Sequence, Span, Stamp, Time,
-    service::{Answer, Machine},
+    service::{CommandResult, Machine},
 };
 
 #[test]
-fn a_repeated_transaction_without_room_for_its_reply_is_done_and_tells_whether_its_conditions_held() {
+fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let mut machine = Machine::new(Store::default(), Span(100));
     let (mut out, mut index) = (Vec::new(), Index(0));
     let mut apply = |machine: &mut Machine<Store>, command: Command| {
@@ -17,10 +17,12 @@ fn a_repeated_transaction_without_room_for_its_reply_is_done_and_tells_whether_i
         let mut batch = BatchBuilder::default();
         batch.push(&command);
         let mut answers = Vec::new();
-        machine.apply(index, &batch.finish(Stamp::of_nobody(Time(0))), &mut out, &mut answers);
+        machine.apply(index, &batch.finish(Stamp::without_leader(Time(0))), &mut out, &mut answers);
         answers.remove(0)
     };
-    let Answer::Registered { session, .. } = apply(&mut machine, Command::Register) else { panic!("there is room") };
+    let CommandResult::Registered { session, .. } = apply(&mut machine, Command::Register) else {
+        panic!("there is room")
+    };
     let request = |sequence, payload: &Bytes| {
         let payload = payload.clone();
         Command::Request { session, sequence: Sequence(sequence), acked: Sequence(0), payload }
@@ -35,13 +37,14 @@ fn a_repeated_transaction_without_room_for_its_reply_is_done_and_tells_whether_i
     let (held, failed) = (line("version(long) = 1"), line("version(long) = 0"));
     for sequence in 2..40 {
         let payload = if sequence % 2 == 0 { &held } else { &failed };
-        let Answer::Reply { revision, payload: reply, first: true } = apply(&mut machine, request(sequence, payload))
+        let CommandResult::Reply { revision, payload: reply, first: true } =
+            apply(&mut machine, request(sequence, payload))
         else {
             panic!("it is executed")
         };
         let again = apply(&mut machine, request(sequence, payload));
         let brief = crate::Reply::Brief(crate::Brief::Done { held: sequence % 2 == 0 });
-        let Answer::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
+        let CommandResult::Reply { revision: revision_again, payload: reply_again, first: false } = again else {
             panic!("{again:?}")
         };
         assert_eq!(revision_again, revision);

@@ -5,7 +5,7 @@ use alloc::{vec, vec::Vec};
 use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, NodeId, Sequence,
     SessionId, Span, Stamp, Time, View,
-    service::{Answer, Machine, Service, *},
+    service::{CommandResult, Machine, Service, *},
 };
 use rand_chacha::{
     ChaCha8Rng,
@@ -78,7 +78,7 @@ impl<S: Service> Load<S> {
         let (index, mut answers) = (self.machine.applied().next(), vec![]);
         self.machine.apply(index, batch, &mut vec![], &mut answers);
         for answer in answers {
-            if let Answer::Registered { session, .. } = answer {
+            if let CommandResult::Registered { session, .. } = answer {
                 self.sessions.push((session, 0));
             }
         }
@@ -103,7 +103,7 @@ impl<S: Service> Load<S> {
 }
 
 #[test]
-fn a_snapshot_taken_under_load_is_the_one_taken_at_once_and_goes_on_as_the_original() {
+fn incremental_snapshot_under_load_equals_atomic_snapshot() {
     for seed in 0..60 {
         let mut load = Load::new(Store::default(), seed);
         (0..seed * 2).for_each(|_| load.apply());
@@ -138,7 +138,7 @@ fn a_snapshot_taken_under_load_is_the_one_taken_at_once_and_goes_on_as_the_origi
 }
 
 #[test]
-fn a_snapshot_that_is_given_up_leaves_nothing_behind() {
+fn aborted_snapshot_leaves_no_state() {
     let mut load = Load::new(Store::default(), 7);
     (0..50).for_each(|_| load.apply());
     let before = load.machine.clone();
@@ -159,7 +159,7 @@ fn a_service_without_state_has_a_snapshot_too() {
 }
 
 #[test]
-fn a_stream_with_anything_wrong_in_it_is_refused() {
+fn corrupt_snapshot_stream_is_rejected() {
     let mut load = Load::new(Store::default(), 3);
     (0..60).for_each(|_| load.apply());
     let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());

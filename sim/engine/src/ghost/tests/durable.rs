@@ -3,9 +3,9 @@
 use super::*;
 
 #[test]
-fn every_message_that_relies_on_a_promise_before_it_is_durable_is_found() {
+fn detects_message_sent_before_promise_is_durable() {
     let higher = view(2, N1);
-    let relies = [
+    let messages = [
         PeerMessage::Promise(Box::new(promise(higher, Vec::new()))),
         PeerMessage::HeartbeatAck { view: higher, round: 1, incomplete_until: None, checkpoint: None },
         PeerMessage::Prepare { view: higher, from: Index(1) },
@@ -18,42 +18,46 @@ fn every_message_that_relies_on_a_promise_before_it_is_durable_is_found() {
             coordinator: N1,
         },
     ];
-    for message in relies {
-        for good in [true, false] {
-            let mut play = Play::new(QuorumSpec::Majority);
-            play.note(N1, Note::Promised { view: higher });
-            if good {
-                play.identity(N1, higher, 1);
+    for message in messages {
+        for valid in [true, false] {
+            let mut test = Fixture::new(QuorumSpec::Majority);
+            test.note(N1, Note::Promised { view: higher });
+            if valid {
+                test.identity(N1, higher, 1);
             }
-            play.sends(N1, message.clone());
-            if good { play.fine() } else { play.found(Oracle::Promise, "only the promise of 0.n0 is durable") }
+            test.sends(N1, message.clone());
+            if valid {
+                test.assert_ok()
+            } else {
+                test.assert_violation(Oracle::Promise, "only the promise of 0.n0 is durable")
+            }
         }
     }
 }
 
 #[test]
-fn a_promise_that_goes_back_is_found_in_memory_and_over_a_restart() {
+fn detects_promise_regression_in_memory_and_after_restart() {
     let (low, high) = (view(1, N1), view(2, N0));
-    for (next, good) in [(view(3, N0), true), (low, false)] {
-        let mut play = Play::new(QuorumSpec::Majority);
-        play.note(N1, Note::Promised { view: high });
-        play.note(N1, Note::Promised { view: next });
-        if good { play.fine() } else { play.found(Oracle::Promise, "after 2.n0") }
+    for (next, valid) in [(view(3, N0), true), (low, false)] {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        test.note(N1, Note::Promised { view: high });
+        test.note(N1, Note::Promised { view: next });
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "after 2.n0") }
     }
     for (promised, incarnation, text) in [(high, 2, ""), (low, 2, "2.n0 was durable"), (high, 1, "incarnation 1")] {
-        let mut play = Play::new(QuorumSpec::Majority);
-        play.identity(N1, high, 1);
-        play.opens(N1, promised, incarnation);
-        if text.is_empty() { play.fine() } else { play.found(Oracle::Promise, text) }
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        test.identity(N1, high, 1);
+        test.opens(N1, promised, incarnation);
+        if text.is_empty() { test.assert_ok() } else { test.assert_violation(Oracle::Promise, text) }
     }
 }
 
 #[test]
-fn an_incarnation_that_is_not_durable_is_found_when_it_sends() {
-    for (durable, good) in [(2, true), (1, false)] {
-        let mut play = Play::new(QuorumSpec::Majority);
-        play.opens(N1, View::ZERO, 2);
-        play.identity(N1, View::ZERO, durable);
+fn detects_message_sent_before_incarnation_is_durable() {
+    for (durable, valid) in [(2, true), (1, false)] {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        test.opens(N1, View::ZERO, 2);
+        test.identity(N1, View::ZERO, durable);
         let (nonce, incarnation) = (DiskNonce(1), Incarnation(2));
         let hello = Hello {
             levels: (1, 1),
@@ -65,69 +69,73 @@ fn an_incarnation_that_is_not_durable_is_found_when_it_sends() {
             genesis: 0,
             answer: true,
         };
-        play.sends(N1, PeerMessage::Hello(Box::new(hello)));
-        if good { play.fine() } else { play.found(Oracle::Promise, "speaks as incarnation 2") }
+        test.sends(N1, PeerMessage::Hello(Box::new(hello)));
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "speaks as incarnation 2") }
     }
 }
 
 #[test]
-fn an_acceptance_below_a_given_promise_is_found_and_one_from_before_is_not() {
-    for good in [true, false] {
-        let mut play = Play::led(N0, N1, 1);
+fn detects_new_acceptance_below_a_sent_promise() {
+    for valid in [true, false] {
+        let mut test = Fixture::with_leader(N0, N1, 1);
         let (old, new) = (view(1, N0), view(2, N2));
-        play.proposes(old, 1, 1);
+        test.proposes(old, 1, 1);
         let before = vec![entry(1, Some((old, 1)))];
-        if good {
-            play.stores(N1, old, 1, 1);
+        if valid {
+            test.stores(N1, old, 1, 1);
         }
-        play.note(N1, Note::Promised { view: new });
-        play.identity(N1, new, 1);
-        play.promises(N1, new, if good { before } else { Vec::new() });
+        test.note(N1, Note::Promised { view: new });
+        test.identity(N1, new, 1);
+        test.promises(N1, new, if valid { before } else { Vec::new() });
         // Rewriting the tail of the log after a restart is not a new acceptance.
-        play.stores(N1, old, 1, 1);
-        if good { play.fine() } else { play.found(Oracle::Acceptance, "after it has vouched for 2.n2") }
+        test.stores(N1, old, 1, 1);
+        if valid {
+            test.assert_ok()
+        } else {
+            test.assert_violation(Oracle::Acceptance, "after it has vouched for 2.n2")
+        }
     }
 }
 
 #[test]
-fn an_acceptance_is_found_that_is_told_or_counted_before_it_is_durable() {
+fn detects_acceptance_used_before_it_is_durable() {
     for counted in [true, false] {
-        for good in [true, false] {
-            let mut play = Play::led(N0, N1, 1);
+        for valid in [true, false] {
+            let mut test = Fixture::with_leader(N0, N1, 1);
             let view = view(1, N0);
-            play.proposes(view, 1, 1);
+            test.proposes(view, 1, 1);
             let node = if counted { N0 } else { N1 };
-            if good {
-                play.stores(node, view, 1, 1);
+            if valid {
+                test.stores(node, view, 1, 1);
             }
             if counted {
-                play.note(N0, Note::Accepted { view, index: Index(1), digest: digest(1) });
+                test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(1) });
             } else {
-                play.acknowledges(N1, view, 1, 1);
+                test.acknowledges(N1, view, 1, 1);
             }
-            if good { play.fine() } else { play.found(Oracle::Durability, "not durable there") }
+            if valid { test.assert_ok() } else { test.assert_violation(Oracle::Durability, "not durable there") }
         }
     }
 }
 
 #[test]
-fn a_batch_held_from_another_view_stands_in_only_once_it_is_chosen() {
-    for good in [true, false] {
-        let mut play = Play::led(N0, N1, 1);
+fn acceptance_from_another_view_counts_only_once_chosen() {
+    for valid in [true, false] {
+        let mut test = Fixture::with_leader(N0, N1, 1);
         let (old, new) = (view(1, N0), view(2, N2));
-        play.proposes(old, 1, 1);
-        play.stores(N1, old, 1, 1);
-        if good {
-            play.stores(N0, old, 1, 1);
+        test.proposes(old, 1, 1);
+        test.stores(N1, old, 1, 1);
+        if valid {
+            test.stores(N0, old, 1, 1);
         }
-        play.identity(N1, new, 1);
-        play.acknowledges(N1, new, 1, 1);
-        if good { play.fine() } else { play.found(Oracle::Durability, "acknowledges") }
+        test.identity(N1, new, 1);
+        test.acknowledges(N1, new, 1, 1);
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Durability, "acknowledges") }
     }
 }
 
 #[test]
-fn a_promise_that_omits_an_acceptance_is_found() {
+fn detects_promise_that_omits_an_acceptance() {
     let (old, older, new) = (view(1, N0), view(0, N1), view(2, N2));
     let unknown = |view| Unknown { view, digest: digest(1), committed: false };
     let cases = [
@@ -139,45 +147,45 @@ fn a_promise_that_omits_an_acceptance_is_found() {
         (vec![PromiseEntry { unknown: Some(unknown(old)), ..entry(1, None) }], false, true),
         (vec![PromiseEntry { unknown: Some(unknown(older)), ..entry(1, None) }], false, false),
     ];
-    for (entries, loss, good) in cases {
-        let mut play = Play::led(N0, N1, 1);
-        play.proposes(old, 1, 1);
-        play.stores(N1, old, 1, 1);
-        play.identity(N1, new, 1);
-        play.sends(N1, PeerMessage::Promise(Box::new(Promise { loss, ..promise(new, entries.clone()) })));
-        if good { play.fine() } else { play.found(Oracle::Recovery, "accepted") }
+    for (entries, loss, valid) in cases {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.proposes(old, 1, 1);
+        test.stores(N1, old, 1, 1);
+        test.identity(N1, new, 1);
+        test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss, ..promise(new, entries.clone()) })));
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "accepted") }
     }
 }
 
 /// A repeated promise may leave after its view has begun to propose.
 #[test]
 fn a_promise_need_not_report_proposals_of_its_own_view() {
-    for (view, good) in [(view(2, N2), true), (view(2, N0), false)] {
-        let mut play = Play::led(N0, N1, 1);
-        play.elect(N2, N1, 2, Vec::new());
-        play.stores(N1, view, 1, 1);
-        play.promises(N1, View { round: 2, node: N2 }, Vec::new());
-        if good { play.fine() } else { play.found(Oracle::Acceptance, "") }
+    for (view, valid) in [(view(2, N2), true), (view(2, N0), false)] {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.elect(N2, N1, 2, Vec::new());
+        test.stores(N1, view, 1, 1);
+        test.promises(N1, View { round: 2, node: N2 }, Vec::new());
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Acceptance, "") }
     }
 }
 
 /// A promise waits for its sync. Records that become durable meanwhile need not be part of it.
 #[test]
-fn a_promise_tells_of_commits_recorded_before_it_was_made_and_of_no_others() {
-    for (recorded_before, good) in [(true, false), (false, true)] {
-        let mut play = Play::led(N0, N1, 1);
-        play.chooses(1, 1);
+fn promise_must_report_only_earlier_commits() {
+    for (recorded_before, valid) in [(true, false), (false, true)] {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.chooses(1, 1);
         let (new, record) = (view(2, N1), Fact::Committed { index: Index(1), digest: digest(1) });
         if recorded_before {
-            play.durable(N2, record.clone());
+            test.durable(N2, record.clone());
         }
-        play.note(N2, Note::Promised { view: new });
+        test.note(N2, Note::Promised { view: new });
         if !recorded_before {
-            play.durable(N2, record);
+            test.durable(N2, record);
         }
-        play.identity(N2, new, 1);
-        play.promises(N2, new, Vec::new());
-        if good { play.fine() } else { play.found(Oracle::Recovery, "committed") }
+        test.identity(N2, new, 1);
+        test.promises(N2, new, Vec::new());
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "committed") }
     }
 }
 
@@ -185,21 +193,21 @@ fn a_promise_tells_of_commits_recorded_before_it_was_made_and_of_no_others() {
 /// rule wrongly required it to include records that had become durable in between.
 #[test]
 fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
-    for (recorded_between, good) in [(true, true), (false, false)] {
-        let mut play = Play::led(N0, N1, 1);
-        play.chooses(1, 1);
+    for (recorded_between, valid) in [(true, true), (false, false)] {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.chooses(1, 1);
         let (made, next, record) = (view(2, N1), view(3, N1), Fact::Committed { index: Index(1), digest: digest(1) });
         if !recorded_between {
-            play.durable(N2, record.clone());
+            test.durable(N2, record.clone());
         }
-        play.note(N2, Note::Promised { view: made });
+        test.note(N2, Note::Promised { view: made });
         if recorded_between {
-            play.durable(N2, record);
+            test.durable(N2, record);
         }
-        play.note(N2, Note::Promised { view: next });
-        play.identity(N2, made, 1);
-        play.promises(N2, made, Vec::new());
-        if good { play.fine() } else { play.found(Oracle::Recovery, "committed") }
+        test.note(N2, Note::Promised { view: next });
+        test.identity(N2, made, 1);
+        test.promises(N2, made, Vec::new());
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "committed") }
     }
 }
 
@@ -208,50 +216,50 @@ fn recovers(identity: Identity, base: Index, entries: Vec<RecoveredEntry>) -> Re
 }
 
 #[test]
-fn only_a_durable_snapshot_of_the_true_state_stands_for_the_log() {
-    let played = || {
-        let mut play = Play::led(N0, N1, 1);
-        play.chooses(1, 1);
-        play.applies(N0, 1, 1, Span::millis(1), 77);
-        play
+fn compaction_requires_a_durable_and_correct_snapshot() {
+    let prepare = || {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.chooses(1, 1);
+        test.applies(N0, 1, 1, Span::millis(1), 77);
+        test
     };
     let seal = SnapshotSeal { index: Index(1), state_hash: 77, block: 64, length: 100, checksum: 5 };
     let snapshot = |state_hash| Fact::Snapshot(SnapshotSeal { state_hash, ..seal });
-    let restart = |play: &mut Play| {
+    let restart = |test: &mut Fixture| {
         let recovered = recovers(identity(N1, view(1, N0), 1), Index(1), Vec::new());
-        play.ghost.restarted(play.now, N1, &recovered);
+        test.ghost.restarted(test.now, N1, &recovered);
     };
-    let mut good = played();
-    good.durable(N1, snapshot(77));
-    restart(&mut good);
-    good.fine();
+    let mut valid = prepare();
+    valid.durable(N1, snapshot(77));
+    restart(&mut valid);
+    valid.assert_ok();
 
-    good.durable(N2, Fact::Snapshot(SnapshotSeal { block: 128, checksum: 6, ..seal }));
-    good.fine();
-    good.durable(N0, Fact::Snapshot(SnapshotSeal { checksum: 6, ..seal }));
-    good.found(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
+    valid.durable(N2, Fact::Snapshot(SnapshotSeal { block: 128, checksum: 6, ..seal }));
+    valid.assert_ok();
+    valid.durable(N0, Fact::Snapshot(SnapshotSeal { checksum: 6, ..seal }));
+    valid.assert_violation(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
 
-    let mut none = played();
+    let mut none = prepare();
     restart(&mut none);
-    none.found(Oracle::Durability, "n1 recovers what is compacted up to 1");
+    none.assert_violation(Oracle::Durability, "n1 recovers what is compacted up to 1");
 
-    let mut wrong = played();
+    let mut wrong = prepare();
     wrong.durable(N1, snapshot(78));
-    wrong.found(Oracle::Application, "n1 has a snapshot of state");
+    wrong.assert_violation(Oracle::Application, "n1 has a snapshot of state");
 
     let installed = Note::Installed { index: Index(1), state_hash: 77 };
-    let mut early = played();
+    let mut early = prepare();
     early.note(N1, installed.clone());
-    early.found(Oracle::Durability, "n1 installs what is compacted up to 1");
+    early.assert_violation(Oracle::Durability, "n1 installs what is compacted up to 1");
 
-    let mut back = played();
+    let mut back = prepare();
     back.durable(N0, snapshot(77));
     back.note(N0, installed);
-    back.found(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
+    back.assert_violation(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
 }
 
 #[test]
-fn what_was_durable_must_be_found_again_by_a_restart() {
+fn restart_must_recover_durable_records() {
     let (old, new) = (view(1, N0), view(2, N0));
     let held = |accepted: Option<(View, u64)>, committed| RecoveredEntry {
         index: Index(1),
@@ -267,86 +275,86 @@ fn what_was_durable_must_be_found_again_by_a_restart() {
         (true, vec![held(Some((old, 1)), true)], true),
         (true, vec![held(Some((old, 1)), false)], false),
     ];
-    for (committed, entries, good) in cases {
-        let mut play = Play::led(N0, N1, 1);
-        play.chooses(1, 1);
+    for (committed, entries, valid) in cases {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.chooses(1, 1);
         if committed {
-            play.durable(N1, Fact::Committed { index: Index(1), digest: digest(1) });
+            test.durable(N1, Fact::Committed { index: Index(1), digest: digest(1) });
         }
         let identity = identity(N1, old, 1);
         let recovered = recovers(identity, Index::ZERO, entries);
-        play.ghost.restarted(play.now, N1, &recovered);
-        if good { play.fine() } else { play.found(Oracle::Recovery, "n1 recovers 1") }
+        test.ghost.restarted(test.now, N1, &recovered);
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "n1 recovers 1") }
     }
 }
 
 /// n1 had accepted `1` and `2`. It restarts and reports that it has lost records it cannot identify.
-fn incomplete() -> Play {
-    let mut play = Play::led(N0, N1, 1);
-    play.chooses(1, 1);
-    play.proposes(view(1, N0), 2, 2);
-    play.stores(N1, view(1, N0), 2, 2);
+fn incomplete() -> Fixture {
+    let mut test = Fixture::with_leader(N0, N1, 1);
+    test.chooses(1, 1);
+    test.proposes(view(1, N0), 2, 2);
+    test.stores(N1, view(1, N0), 2, 2);
     let (incarnation, promised) = (Incarnation(2), view(1, N0));
-    play.note(N1, Note::Opened { incarnation, promised, unknown: 0, loss: true });
-    play.identity(N1, promised, 2);
-    play
+    test.note(N1, Note::Opened { incarnation, promised, unknown: 0, loss: true });
+    test.identity(N1, promised, 2);
+    test
 }
 
 #[test]
-fn a_member_with_an_incomplete_log_says_so_and_sends_no_high_water() {
+fn incomplete_log_must_be_reported_and_forbids_high_water() {
     let high_water = || PeerMessage::HighWater {
         nonce: (Incarnation(1), 1),
         high: Index(9),
         commit_index: Index::ZERO,
         view: view(1, N0),
     };
-    let mut play = incomplete();
-    play.sends(N2, high_water());
-    play.fine();
-    play.sends(N1, high_water());
-    play.found(Oracle::Read, "although it has lost records");
+    let mut test = incomplete();
+    test.sends(N2, high_water());
+    test.assert_ok();
+    test.sends(N1, high_water());
+    test.assert_violation(Oracle::Read, "although it has lost records");
 
-    let mut play = incomplete();
+    let mut test = incomplete();
     let reported = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
-    play.sends(N1, PeerMessage::Promise(Box::new(reported())));
-    play.fine();
-    play.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..reported() })));
-    play.found(Oracle::Recovery, "although it has lost records");
+    test.sends(N1, PeerMessage::Promise(Box::new(reported())));
+    test.assert_ok();
+    test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..reported() })));
+    test.assert_violation(Oracle::Recovery, "although it has lost records");
 }
 
 #[test]
-fn an_incomplete_log_is_complete_again_once_all_it_had_accepted_is_decided() {
+fn incomplete_log_is_repaired_once_its_acceptances_are_chosen() {
     for decided in [true, false] {
-        let mut play = incomplete();
+        let mut test = incomplete();
         if decided {
-            play.stores(N0, view(1, N0), 2, 2);
+            test.stores(N0, view(1, N0), 2, 2);
         }
-        play.note(N1, Note::Whole);
-        if decided { play.fine() } else { play.found(Oracle::Recovery, "considers its log complete") }
+        test.note(N1, Note::Whole);
+        if decided { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "considers its log complete") }
     }
 }
 
 #[test]
-fn no_read_is_answered_from_a_state_that_was_lost_with_its_snapshot() {
+fn detects_read_after_snapshot_loss() {
     for lost in [true, false] {
-        let mut play = Play::led(N0, N1, 1);
-        play.chooses(1, 1);
-        play.applies(N0, 1, 1, Span::ZERO, 0);
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.chooses(1, 1);
+        test.applies(N0, 1, 1, Span::ZERO, 0);
         if lost {
-            play.note(N1, Note::SnapshotLost { index: Index(1) });
+            test.note(N1, Note::SnapshotLost { index: Index(1) });
         }
         // A snapshot that can no longer be served costs nothing to a member that has executed as much.
-        play.note(N0, Note::SnapshotLost { index: Index(1) });
+        test.note(N0, Note::SnapshotLost { index: Index(1) });
         for node in [N0, N1] {
             let stale = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload: "".into() });
-            play.ghost.asked(node, ConnectionId(1), &stale);
+            test.ghost.received_request(node, ConnectionId(1), &stale);
             let response = ClientResponse::Read { tag: 1, revision: Revision(0), payload: "".into() };
-            play.ghost.replied(play.now, node, ConnectionId(1), &response);
+            test.ghost.replied(test.now, node, ConnectionId(1), &response);
         }
         if lost {
-            play.found(Oracle::Read, "n1 answers a read after 0; it has lost its state up to 1")
+            test.assert_violation(Oracle::Read, "n1 answers a read after 0; it has lost its state up to 1")
         } else {
-            play.fine()
+            test.assert_ok()
         }
     }
 }

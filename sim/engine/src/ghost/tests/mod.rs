@@ -23,14 +23,14 @@ fn view(round: u64, node: NodeId) -> View {
 
 /// A batch with a unique digest, stamped with `number` milliseconds.
 fn batch(number: u64) -> Batch {
-    BatchBuilder::default().finish(Stamp::of_nobody(Time::ZERO + Span::millis(number)))
+    BatchBuilder::default().finish(Stamp::without_leader(Time::ZERO + Span::millis(number)))
 }
 
 /// A batch with one client command.
 fn client_batch(number: u64) -> Batch {
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Register);
-    batch.finish(Stamp::of_nobody(Time::ZERO + Span::millis(number)))
+    batch.finish(Stamp::without_leader(Time::ZERO + Span::millis(number)))
 }
 
 fn digest(number: u64) -> Digest {
@@ -38,14 +38,14 @@ fn digest(number: u64) -> Digest {
 }
 
 /// A ghost of three members with majority quorums and a window of two.
-struct Play {
+struct Fixture {
     ghost: Ghost,
     now: Time,
 }
 
-impl Play {
+impl Fixture {
     /// All members have opened for the first time.
-    fn new(quorum: QuorumSpec) -> Play {
+    fn new(quorum: QuorumSpec) -> Fixture {
         let members = vec![N0, N1, N2];
         let (session_ttl, index_exclusivity) = (Span::secs(1), true);
         let draft = ConfigurationDraft {
@@ -59,22 +59,22 @@ impl Play {
         };
         let configuration = Configuration::new(draft).unwrap();
         let options = Options { max_batch: 2, max_batch_bytes: 100, ..Options::default() };
-        let mut play = Play {
+        let mut test = Fixture {
             ghost: Ghost::new(&configuration, configuration.members().len() as u8, &options, 1_000),
             now: Time::ZERO,
         };
         for node in [N0, N1, N2] {
-            play.opens(node, View::ZERO, 1);
-            play.identity(node, View::ZERO, 1);
+            test.opens(node, View::ZERO, 1);
+            test.identity(node, View::ZERO, 1);
         }
-        play
+        test
     }
 
     /// `leader` leads `round` with the promise of `follower`.
-    fn led(leader: NodeId, follower: NodeId, round: u64) -> Play {
-        let mut play = Play::new(QuorumSpec::Majority);
-        play.elect(leader, follower, round, Vec::new());
-        play
+    fn with_leader(leader: NodeId, follower: NodeId, round: u64) -> Fixture {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        test.elect(leader, follower, round, Vec::new());
+        test
     }
 
     fn elect(&mut self, leader: NodeId, follower: NodeId, round: u64, reported: Vec<PromiseEntry>) {
@@ -165,12 +165,12 @@ impl Play {
         self.ghost.replied(self.now, node, ConnectionId(0), &response);
     }
 
-    fn fine(&self) {
+    fn assert_ok(&self) {
         assert_eq!(self.ghost.violation(), None);
     }
 
     /// Checks that this oracle reported the first violation.
-    fn found(&self, oracle: Oracle, text: &str) {
+    fn assert_violation(&self, oracle: Oracle, text: &str) {
         let violation = self.ghost.violation().expect("something is wrong");
         assert_eq!(violation.oracle, oracle, "{violation}");
         assert!(violation.text.contains(text), "{violation}");
@@ -202,42 +202,42 @@ fn entry(index: u64, accepted: Option<(View, u64)>) -> PromiseEntry {
 }
 
 #[test]
-fn an_ordinary_run_violates_nothing_and_every_oracle_checks_it() {
-    let mut play = Play::led(N0, N1, 1);
+fn correct_run_passes_and_exercises_every_oracle() {
+    let mut test = Fixture::with_leader(N0, N1, 1);
     let (mine, view) = (1, view(1, N0));
-    play.chooses(1, mine);
-    play.note(N0, Note::Accepted { view, index: Index(1), digest: digest(mine) });
-    play.acknowledges(N1, view, 1, mine);
-    play.note(N0, Note::Chosen { view, index: Index(1), digest: digest(mine) });
-    play.commits(N0, 1, mine);
-    play.executes(N0, 1, 0, 1);
-    play.applies(N0, 1, mine, Span::millis(1), 7);
-    play.answers(N0, 1, 1);
-    play.ghost.asked(
+    test.chooses(1, mine);
+    test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(mine) });
+    test.acknowledges(N1, view, 1, mine);
+    test.note(N0, Note::Chosen { view, index: Index(1), digest: digest(mine) });
+    test.commits(N0, 1, mine);
+    test.executes(N0, 1, 0, 1);
+    test.applies(N0, 1, mine, Span::millis(1), 7);
+    test.answers(N0, 1, 1);
+    test.ghost.received_request(
         N0,
         ConnectionId(0),
         &ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() }),
     );
-    play.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1) });
-    play.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+    test.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1) });
+    test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
-    play.ghost.replied(play.now, N0, ConnectionId(0), &answer);
-    play.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(mine) });
-    play.sends(N0, PeerMessage::Delegate { view, index: Index(2), batch: client_batch(2), commit_index: Index(1) });
+    test.ghost.replied(test.now, N0, ConnectionId(0), &answer);
+    test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(mine) });
+    test.sends(N0, PeerMessage::Delegate { view, index: Index(2), batch: client_batch(2), commit_index: Index(1) });
     let nonce = (Incarnation(1), 1);
     let entries = vec![(Index(1), batch(mine))];
-    play.sends(N0, PeerMessage::Entries { nonce, leading: Some(Box::new((view, Index(1)))), entries });
-    play.durable(N2, Fact::Committed { index: Index(1), digest: digest(mine) });
-    play.durable(N2, Fact::CommitIndex { index: Index(1) });
-    play.executes(N2, 1, 0, 1);
-    play.applies(N2, 1, mine, Span::millis(1), 7);
-    play.note(N2, Note::Repeated { session: SESSION, sequence: Sequence(1) });
-    play.note(N0, Note::SteppedDown { view, why: StepDown::Stopping });
-    play.fine();
-    let taken = Taken { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
-    assert_eq!(play.ghost.order(), [taken]);
-    assert_eq!(play.ghost.chosen_prefix(), Index(1));
-    for (oracle, looks) in play.ghost.checks().iter() {
+    test.sends(N0, PeerMessage::Entries { nonce, leading: Some(Box::new((view, Index(1)))), entries });
+    test.durable(N2, Fact::Committed { index: Index(1), digest: digest(mine) });
+    test.durable(N2, Fact::CommitIndex { index: Index(1) });
+    test.executes(N2, 1, 0, 1);
+    test.applies(N2, 1, mine, Span::millis(1), 7);
+    test.note(N2, Note::Repeated { session: SESSION, sequence: Sequence(1) });
+    test.note(N0, Note::SteppedDown { view, why: StepDown::Stopping });
+    test.assert_ok();
+    let taken = ExecutedRequest { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
+    assert_eq!(test.ghost.order(), [taken]);
+    assert_eq!(test.ghost.chosen_prefix(), Index(1));
+    for (oracle, count) in test.ghost.checks().iter() {
         let by_the_world = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
         let elsewhere = by_the_world.contains(&oracle)
             || (Oracle::Stability..=Oracle::Memory).contains(&oracle)
@@ -245,6 +245,6 @@ fn an_ordinary_run_violates_nothing_and_every_oracle_checks_it() {
                 oracle,
                 Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Transaction
             );
-        assert!(looks > 0 || elsewhere, "{oracle} never checked anything");
+        assert!(count > 0 || elsewhere, "{oracle} never checked anything");
     }
 }

@@ -1,7 +1,7 @@
 //! The argument types that only one kind of fault has.
 
 use crate::scenario::{
-    End, Scenario,
+    Endpoint, Scenario,
     argument::{Argument, Keyword},
     check,
     fields::{Record, Value},
@@ -24,7 +24,7 @@ impl Keyword for Power {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sides {
     /// At least two disjoint groups.
-    pub groups: Vec<Vec<End>>,
+    pub groups: Vec<Vec<Endpoint>>,
     /// Whether only messages from an earlier group to a later one are lost.
     pub oneway: bool,
 }
@@ -37,7 +37,7 @@ impl Argument for Sides {
             match word {
                 "|" => groups.push(Vec::new()),
                 "oneway" => oneway = true,
-                name => groups.last_mut().expect("there is always a group").push(End::parse(name)?),
+                name => groups.last_mut().expect("there is always a group").push(Endpoint::parse(name)?),
             }
         }
         Ok(Self { groups, oneway })
@@ -56,7 +56,7 @@ impl Argument for Sides {
         check::require(groups.len() >= 2 && groups.iter().all(|group| !group.is_empty()), || {
             "a partition names at least two groups, as in n0 n1 | n2".into()
         })?;
-        let mut ends: Vec<End> = groups.concat();
+        let mut ends: Vec<Endpoint> = groups.concat();
         ends.sort_unstable();
         if let Some(twice) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(format!("{} is in two groups", twice[0]));

@@ -11,7 +11,7 @@ use crate::scenario::{
 use iosdb_core::{Configuration, Epoch, Setting, Span};
 use std::fmt;
 
-/// `KEY=VALUE ...`: the settings that a change sets, and the level that it has at least. The others stay as they are.
+/// `KEY=VALUE ...`: the settings that a change sets, and its minimum level. Other settings stay unchanged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
     pub values: Vec<Setting>,
@@ -23,7 +23,7 @@ impl Settings {
     const KEYS: [&'static str; 8] =
         ["quorum", "window", "lease", "session_ttl", "history_bytes", "index_exclusivity", "implicit_commit", "level"];
 
-    /// The configuration of a cluster that was bootstrapped with other settings.
+    /// The configuration of `cluster` with these settings applied.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
         let mut draft = cluster.configuration()?.draft().clone();
         self.values.iter().for_each(|setting| setting.apply(&mut draft));

@@ -11,7 +11,7 @@ pub use arguments::{Blocked, Damage, Power, Ppm, Rate, RotPart, Round, Shift, Si
 pub use changes::{Retry, Settings};
 
 use super::{
-    ClientId, End, Lasting, Operation, Scenario, Target,
+    ClientId, Endpoint, FaultDuration, Operation, Scenario, Target,
     argument::Argument,
     check, line,
     parse::{Words, unknown},
@@ -70,48 +70,47 @@ macro_rules! faults {
 // A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
 faults! {
     /// Stops a node between two outputs. It has no effect on a node that is down.
-    "crash" Crash { node: Target, power: Power, back: Option<Span> }
+    "crash" Crash { node: Target, power: Power, restart_after: Option<Span> }
     /// Crashes the whole cluster at once.
-    "crash all" CrashAll { power: Power, back: Option<Span> }
-    /// Requests an orderly shutdown. A leader hands over its leadership first. `back` counts from the end of the
-    /// shutdown.
-    "stop" Stop { node: Target, back: Option<Span> }
+    "crash all" CrashAll { power: Power, restart_after: Option<Span> }
+    /// Requests an orderly shutdown. A leader hands over its leadership first. `restart_after` counts from the end of
+    /// the shutdown.
+    "stop" Stop { node: Target, restart_after: Option<Span> }
     /// An operator tells a node to hand over its leadership, to a given node or to one of its choice.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
     /// Starts a node that is down. It has no effect on a running node.
     "restart" Restart { node: Target }
     /// The node processes no input. Messages and completions wait, and time continues.
-    "pause" Pause { node: Target, lasting: Lasting }
+    "pause" Pause { node: Target, lasting: FaultDuration }
     /// Ends a pause.
     "resume" Resume { node: Target }
 
-    /// Messages from one group to another are lost from now on. Endpoints that are not in any group can reach
-    /// everybody.
-    "partition" Partition { sides: Sides, lasting: Lasting }
+    /// Messages from one group to another are lost from now on. Endpoints that are not in any group are not affected.
+    "partition" Partition { sides: Sides, lasting: FaultDuration }
     /// Cuts a node off from all other members and from clients, in both directions.
-    "isolate" Isolate { node: Target, lasting: Lasting }
+    "isolate" Isolate { node: Target, lasting: FaultDuration }
     /// Messages sent on these links are lost from now on. Shapes that groups cannot express (a ring, a chain, a random
     /// graph) are lists of links.
-    "cut" Cut { links: Vec<(End, End)>, lasting: Lasting }
-    /// Messages on these links wait, including those already under way, and arrive in order and all at once when the
+    "cut" Cut { links: Vec<(Endpoint, Endpoint)>, lasting: FaultDuration }
+    /// Messages on these links wait, including those already in flight, and arrive in order and all at once when the
     /// clog ends. New connections and the notice of broken ones are not affected.
-    "clog" Clog { links: Vec<(End, End)>, lasting: Lasting }
+    "clog" Clog { links: Vec<(Endpoint, Endpoint)>, lasting: FaultDuration }
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
     /// Draws new message priorities. Requires `order priorities`.
     "rerank" Rerank {}
 
     /// Every disk operation, or every message from and to the node, takes this much longer.
-    "slow" SlowDown { node: Target, what: Slow, by: Span, lasting: Lasting }
-    /// The next disk operation of the node to end fails with an input/output error. Its writes are readable, but no
-    /// later sync makes them durable. The node stops itself; `back` counts from then.
-    "fail" FailDisk { node: Target, back: Option<Span> }
+    "slow" SlowDown { node: Target, what: Slow, by: Span, lasting: FaultDuration }
+    /// The next disk operation that completes on the node fails with an I/O error. Its writes are readable, but no
+    /// later sync makes them durable. The node stops itself; `restart_after` counts from then.
+    "fail" FailDisk { node: Target, restart_after: Option<Span> }
     /// The node's disk has no space for a new file or a longer one. Creating one fails and may leave a part of it.
     /// Several such faults do not add up: there is space again when the first of them ends.
     ///
     /// If it is `blocked`, the disk takes no writes at all, as after its directory was deleted or unmounted. The driver
-    /// tells the node, and operations under way wait until the fault ends.
-    "full" FillDisk { node: Target, blocked: Blocked, lasting: Lasting }
+    /// notifies the node, and operations in progress wait until the fault ends.
+    "full" FillDisk { node: Target, blocked: Blocked, lasting: FaultDuration }
     /// Damages durable bytes of a node, as far as the fault budget allows. If the disk has no bytes of that kind, the
     /// line has no effect and does not count as fired. A node notices the damage only at its next start. Without an
     /// index, a keyed random choice selects the record.
@@ -125,15 +124,15 @@ faults! {
     /// Copies the node's data directory as it can be read at that moment.
     "copy" CopyDisk { node: Target }
     /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. Allowed in two
-    /// cases: nobody can notice it, and every two quorums that must intersect have another member in common; or every
-    /// other running member knows a later incarnation. In the second case the node has to stop itself, so it cannot be
-    /// in the core.
+    /// cases: the restore is undetectable, and every two quorums that must intersect have another member in common; or
+    /// every other running member knows a later incarnation. In the second case the node has to stop itself, so it
+    /// cannot be in the core.
     "restore" RestoreDisk { node: Target }
     /// Sets the rate error of the node's clock.
     "skew" Skew { node: Target, ppm: Ppm }
 
     /// A client processes no input.
-    "pause cX" PauseClient { client: ClientId, lasting: Lasting }
+    "pause cX" PauseClient { client: ClientId, lasting: FaultDuration }
     /// All connections of a client break. It opens new ones and continues.
     "disconnect" Disconnect { client: ClientId }
     /// A client's process dies with everything in flight (outcome unknown), and a new one replaces it with a new
@@ -143,30 +142,32 @@ faults! {
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
     /// apart from one nanosecond for each reading, until the machine's clock has caught up.
-    "jump" Jump { node: Target, by: Shift, lasting: Lasting }
+    "jump" Jump { node: Target, by: Shift, lasting: FaultDuration }
 
-    /// An operator asks a node about itself, and sends it requests that it must refuse.
+    /// An operator queries the status of a node, and sends it requests that it must refuse.
     "inspect" Inspect { node: Target }
     /// The node reports wrong hashes of its state, as if its memory were damaged.
-    "miscount" Miscount { node: Target, lasting: Lasting }
-    /// All nodes hear of a view with this round, so that the next leaders have views above it.
+    "miscount" Miscount { node: Target, lasting: FaultDuration }
+    /// All nodes learn of a view with this round, so that the next leaders have views above it.
     "outbid" Outbid { round: Round }
-    /// An operator tells a node to change the configuration. Only a leader does, if no other change is under way.
+    /// An operator requests a configuration change at a node. Only a leader accepts it, and only if no other change is
+    /// in progress.
     "change" Change { node: Target, settings: Settings }
-    /// The machine loses power and its disk loses everything. An empty disk joins the cluster in its place. Each time
-    /// that the fault repeats, an operator tells the leader to give it the vote of the lost one.
-    "replace" Replace { node: NodeId, lasting: Lasting }
-    /// An operator wants these machines to be the members, and takes the next step each time that the fault repeats:
-    /// spare machines join with empty disks, the leader hands over if it is to go, and the leader is asked for the
-    /// change. Only changes are asked for after which the core contains both quorums.
-    "members" Members { nodes: NodeSet, lasting: Lasting }
+    /// The machine loses power and all data on its disk. An empty disk joins the cluster instead. At each repetition of
+    /// the fault, an operator asks the leader to promote the new disk to voter.
+    "replace" Replace { node: NodeId, lasting: FaultDuration }
+    /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
+    /// spare machines join with empty disks, a leader that is to be removed hands over, and the change is requested. A
+    /// change is requested only if the core still contains both quorums after it.
+    "members" Members { nodes: NodeSet, lasting: FaultDuration }
     /// Repeats `change leader` until the cluster reaches the given epoch, by any change, or until the faults end.
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
 
-    /// Clients begin large writes in turn, whether or not earlier ones have ended. `c0` takes part only if it is alone.
+    /// Clients start large writes round-robin, without waiting for earlier ones. `c0` takes part only if it is the only
+    /// client.
     "load" Load { writes: Writes }
-    /// The node's disk, or each link between it and another member, moves only so many bytes per second.
-    "narrow" Narrow { node: Target, what: Slow, to: Rate, lasting: Lasting }
+    /// Throttles the node's disk, or each of its links to other members, to this many bytes per second.
+    "narrow" Narrow { node: Target, what: Slow, to: Rate, lasting: FaultDuration }
 }
 
 impl Action {
@@ -207,7 +208,7 @@ impl Action {
     }
 
     /// How long the fault lasts, if it ends by itself.
-    pub(crate) fn lasting(&self) -> Option<Lasting> {
+    pub(crate) fn lasting(&self) -> Option<FaultDuration> {
         self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.lasting()))
     }
 }

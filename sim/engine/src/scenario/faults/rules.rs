@@ -1,4 +1,4 @@
-//! What a fault requires of its scenario, beyond the checks of its single arguments.
+//! Requirements of a fault on its scenario, beyond the checks of its individual arguments.
 
 use super::{Action, Damage, Jump, Replace, Rerank, Rot, RotPart, WipeDisk};
 use crate::scenario::{Order, Scenario, check};

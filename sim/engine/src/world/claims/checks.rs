@@ -1,7 +1,7 @@
 //! The rules for claims, checked against what applications believe and against the changes of the store.
 //!
-//! - No more clients believe at the same moment that they hold a claim than there are permits.
-//! - The key of a holder lasts as long as the holder believes, and is gone once its release is acknowledged.
+//! - The number of clients that believe they hold a claim never exceeds the number of permits.
+//! - The key of a holder exists until the holder's deadline, and is gone once its release is acknowledged.
 //! - Tokens grow from holder to holder, and no write of an earlier holder follows one of a later holder.
 //! - The value of a leader never goes back to an earlier one.
 //! - An observer reports only states of the election that existed, in their order, and the last one in the end.
@@ -16,7 +16,7 @@ use iosdb_store::{
 };
 use std::collections::BTreeMap;
 
-/// What applications believe about their claims, and what the store has executed.
+/// The claims as applications see them, and as the store has executed them.
 #[derive(Debug)]
 pub struct ClaimLog {
     /// The last report to each holder, until it stops or dies.
@@ -46,13 +46,13 @@ impl Default for ClaimLog {
 }
 
 impl ClaimLog {
-    pub(super) fn is_holder(&self, name: u8) -> bool {
-        self.holders.contains_key(&name)
+    pub(super) fn is_holder(&self, client_id: u8) -> bool {
+        self.holders.contains_key(&client_id)
     }
 
     /// The new process of a client must not report an earlier state than the process before it.
-    pub(super) fn begin_observing(&mut self, name: u8) {
-        self.observers.entry(name).or_insert(Observed { index: 0, has_reported: false }).has_reported = false;
+    pub(super) fn begin_observing(&mut self, client_id: u8) {
+        self.observers.entry(client_id).or_insert(Observed { index: 0, has_reported: false }).has_reported = false;
     }
 
     pub(super) fn has_stale_observer(&self) -> bool {
@@ -80,49 +80,50 @@ impl ClaimLog {
 
 impl World {
     /// A client learns that it holds its claim. Returns whether it did not hold it before.
-    pub(super) fn check_holder(&mut self, name: u8, holding: Holding) -> bool {
+    pub(super) fn check_holder(&mut self, client_id: u8, holding: Holding) -> bool {
         self.outcome.checks.count(Oracle::Lock);
         let (now, kind, log) = (self.now(), self.scenario.workload.claim, &mut self.claim_log);
         let token = holding.fence.as_ref().map(|fence| fence.token);
-        let is_new = log.holders.insert(name, holding.clone()).is_none_or(|before| before.fence != holding.fence);
+        let is_new = log.holders.insert(client_id, holding.clone()).is_none_or(|before| before.fence != holding.fence);
         let Some(token) = token else { return is_new };
-        let others = log.holders.iter().filter(|(other, holding)| **other != name && holding.until > now);
+        let others = log.holders.iter().filter(|(other, holding)| **other != client_id && holding.until > now);
         let (count, last_token) = (others.clone().count(), log.last_token);
         if count >= usize::from(kind.permits()) {
             let others: String =
                 others.map(|(other, holding)| format!(", and c{other} does so until {}", holding.until)).collect();
-            self.report_violation(Oracle::Lock, format!("c{name} holds {}{others}", object(kind)));
+            self.report_violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
         } else if is_new && kind.permits() == 1 && token <= last_token {
-            self.report_violation(Oracle::Lock, format!("c{name} gets the token {token} after {last_token}"));
+            self.report_violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
         } else if is_new {
             self.claim_log.last_token = token;
             self.outcome.counters.count(Counter::LocksTaken);
             sometimes!(self.outcome, PermitsShared, count > 0);
-            self.trace_claim(name, "holds", || format!("gets {}, with the token {token}", object(kind)));
+            self.trace_claim(client_id, "holds", || format!("gets {}, with the token {token}", claim_noun(kind)));
         }
         is_new
     }
 
-    pub(super) fn stop_holding(&mut self, name: u8) {
-        if let Some(Fence { token, .. }) = self.claim_log.holders.remove(&name).and_then(|holding| holding.fence) {
-            let object = object(self.scenario.workload.claim);
-            let text = || format!("knows that it does not hold {object} with the token {token} any more");
-            self.trace_claim(name, "stops holding", text);
+    pub(super) fn stop_holding(&mut self, client_id: u8) {
+        if let Some(Fence { token, .. }) = self.claim_log.holders.remove(&client_id).and_then(|holding| holding.fence) {
+            let claim_noun = claim_noun(self.scenario.workload.claim);
+            let text = || format!("knows that it does not hold {claim_noun} with the token {token} any more");
+            self.trace_claim(client_id, "stops holding", text);
         }
     }
 
     /// The store has answered the revocation of a claim's lease.
-    pub(super) fn check_released(&mut self, name: u8, fence: &Fence) {
+    pub(super) fn check_released(&mut self, client_id: u8, fence: &Fence) {
         if self.claim_log.queue.iter().any(|entry| entry.fence == *fence) {
-            let text = format!("c{name} has released its claim, and the key with the token {} is left", fence.token);
+            let text =
+                format!("c{client_id} has released its claim, and the key with the token {} is left", fence.token);
             self.report_violation(Oracle::Lock, text);
         }
     }
 
-    pub(super) fn check_observed(&mut self, name: u8, leader: Option<Leader>) {
+    pub(super) fn check_observed(&mut self, client_id: u8, leader: Option<Leader>) {
         self.outcome.checks.count(Oracle::Lock);
         let ClaimLog { observers, leaders, .. } = &mut self.claim_log;
-        let seen = observers.get_mut(&name).expect("only observers report leaders");
+        let seen = observers.get_mut(&client_id).expect("only observers report leaders");
         let describe = || match &leader {
             Some(Leader { fence, value }) => {
                 format!("the leader with the token {} and the value \"{}\"", fence.token, value.escape_ascii())
@@ -130,12 +131,12 @@ impl World {
             None => "no leader".to_owned(),
         };
         let Some(skipped) = leaders[seen.index..].iter().position(|state| *state == leader) else {
-            let text = format!("c{name} observes {}, which was not so since its last report", describe());
+            let text = format!("c{client_id} observes {}, which was not so since its last report", describe());
             return self.report_violation(Oracle::Lock, text);
         };
         *seen = Observed { index: seen.index + skipped, has_reported: true };
         sometimes!(self.outcome, LeaderObserved, leader.is_some());
-        self.trace_claim(name, "observes", || format!("observes {}", describe()));
+        self.trace_claim(client_id, "observes", || format!("observes {}", describe()));
     }
 
     /// A change of the store, when the first member executes it.
@@ -158,16 +159,16 @@ impl World {
         let holder = self.claim_log.holders.iter().find(|(_, holding)| {
             event.deleted && holding.until > now && holding.fence.as_ref().is_some_and(|fence| fence.key == key)
         });
-        if let Some((name, Holding { until, .. })) = holder {
-            let object = object(self.scenario.workload.claim);
-            let text = format!("the key of c{name} is gone, and c{name} holds {object} until {until}");
+        if let Some((client_id, Holding { until, .. })) = holder {
+            let claim_noun = claim_noun(self.scenario.workload.claim);
+            let text = format!("the key of c{client_id} is gone, and c{client_id} holds {claim_noun} until {until}");
             self.report_violation(Oracle::Lock, text);
         }
     }
 }
 
-/// What a holder holds.
-fn object(kind: ClaimKind) -> &'static str {
+/// The name of the claimed object, for messages.
+fn claim_noun(kind: ClaimKind) -> &'static str {
     match kind {
         ClaimKind::Lock => "the lock",
         ClaimKind::Election => "the leadership",

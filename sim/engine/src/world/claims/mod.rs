@@ -20,7 +20,9 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     NodeId, Span, Time,
-    client::{Ask, ClientInput, ClientOutput, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown},
+    client::{
+        ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome, WatchEnd, WatchId, WhyNotDone, WhyUnknown,
+    },
     message::Refusal,
 };
 use iosdb_store::{
@@ -35,17 +37,17 @@ const QUEUE: &[u8] = b"lock/";
 /// The key that holders write.
 const GUARDED: &[u8] = b"guarded";
 /// Each recipe numbers its operations and watches within a range of this size, and is known by the first number.
-const RANGE: u64 = 1 << 20;
+const ID_RANGE: u64 = 1 << 20;
 /// The first range belongs to a client's observer. Those of its claims follow.
-const OBSERVER: u64 = 1 << 40;
+const OBSERVER_ID: u64 = 1 << 40;
 /// The operation number of a holder's own writes, within the range of its claim. Nobody waits for their outcome.
-const WRITE: u64 = RANGE - 1;
+const WRITE_ID: u64 = ID_RANGE - 1;
 /// The longest time to live of a claim's lease.
 pub const LEASE_MAX: Span = Span::millis(1500);
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a difference of
 /// 1 %, and the clocks of members use the rest.
 const SKEW: i64 = 9000;
-/// In a healed cluster, a waiter gives up after so many failed requests. Its lease may be shorter than a round trip.
+/// In a healed cluster, a waiter gives up after this many failed requests. Its lease may be shorter than a round trip.
 const FAILURES_MAX: u8 = 4;
 
 /// Whether only claims and holders write this key.
@@ -59,12 +61,12 @@ pub struct Recipes {
     claim: Option<SimClaim>,
     /// The number of claims begun, over all incarnations.
     begun: u64,
-    observer: Option<Running<Observer>>,
+    observer: Option<RunningRecipe<Observer>>,
 }
 
 /// A recipe with its clock and its timer.
 #[derive(Debug)]
-struct Running<R> {
+struct RunningRecipe<R> {
     recipe: R,
     clock: Clock,
     /// The deadline for which a timer was set last.
@@ -73,7 +75,7 @@ struct Running<R> {
 
 #[derive(Debug)]
 struct SimClaim {
-    running: Running<Claim>,
+    running: RunningRecipe<Claim>,
     /// The first number of its range.
     id: u64,
     ttl: Span,
@@ -101,7 +103,7 @@ pub enum ClaimStep {
     LateWrite(Bytes),
 }
 
-impl<R: Recipe> Running<R> {
+impl<R: Recipe> RunningRecipe<R> {
     fn new(recipe: R, skew: i64) -> Self {
         Self { recipe, clock: Clock::new(Time::ZERO, Time::ZERO, skew), timer: None }
     }
@@ -119,104 +121,104 @@ impl<R: Recipe> Running<R> {
 
 impl World {
     /// Starts the recipes of a new client process. Observers are the last clients, and claims begin at the first.
-    pub(super) fn begin_claims(&mut self, name: u8) {
+    pub(super) fn begin_claims(&mut self, client_id: u8) {
         let workload = &self.scenario.workload;
-        let observes = workload.lockers > 0 && self.scenario.cluster.clients - name <= workload.observers;
-        if name < workload.lockers {
-            self.claim_later(name);
+        let observes = workload.lockers > 0 && self.scenario.cluster.clients - client_id <= workload.observers;
+        if client_id < workload.lockers {
+            self.claim_later(client_id);
         }
         if observes {
-            self.recipes(name).observer = Some(Running::new(Observer::new(NAME.as_bytes()), 0));
-            self.claim_log.begin_observing(name);
-            self.put_claim(name, Span::ZERO, ClaimStep::Input(OBSERVER, RecipeInput::Wake));
+            self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(NAME.as_bytes()), 0));
+            self.claim_log.begin_observing(client_id);
+            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
     }
 
-    /// A client's process has died. Whatever it held is not used any more.
-    pub(super) fn end_claims(&mut self, name: u8) {
-        self.recipes(name).claim = None;
-        self.stop_holding(name);
+    /// A client's process has died. Its claim is no longer in use.
+    pub(super) fn end_claims(&mut self, client_id: u8) {
+        self.recipes(client_id).claim = None;
+        self.stop_holding(client_id);
     }
 
-    fn recipes(&mut self, name: u8) -> &mut Recipes {
-        &mut self.clients[usize::from(name)].recipes
+    fn recipes(&mut self, client_id: u8) -> &mut Recipes {
+        &mut self.clients[usize::from(client_id)].recipes
     }
 
-    fn claim_later(&mut self, name: u8) {
-        self.recipes(name).begun += 1;
-        let words = [u64::from(name), self.recipes(name).begun];
-        let pause = self.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &words);
-        self.put_claim(name, pause, ClaimStep::Begin);
+    fn claim_later(&mut self, client_id: u8) {
+        self.recipes(client_id).begun += 1;
+        let rng_key = [u64::from(client_id), self.recipes(client_id).begun];
+        let pause = self.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &rng_key);
+        self.schedule_claim_step(client_id, pause, ClaimStep::Begin);
     }
 
-    fn put_claim(&mut self, name: u8, after: Span, step: ClaimStep) {
-        let client = (name, self.clients[usize::from(name)].incarnation);
+    fn schedule_claim_step(&mut self, client_id: u8, after: Span, step: ClaimStep) {
+        let client = (client_id, self.clients[usize::from(client_id)].incarnation);
         let at = self.now() + after;
         self.queue.put(at, Class::Ready, Scheduled::Claim { client, step: Box::new(step) });
     }
 
     /// Whether a client's output belongs to a recipe. If so, the recipe gets it as its next input.
-    pub(super) fn pass_to_claim(&mut self, name: u8, output: &ClientOutput) -> bool {
+    pub(super) fn pass_to_claim(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let (number, input) = match output {
-            ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER => {
-                let request = OperationId(operation.0 % RANGE);
+            ClientOutput::Complete { operation, outcome } if operation.0 >= OBSERVER_ID => {
+                let request = OperationId(operation.0 % ID_RANGE);
                 (operation.0, RecipeInput::Outcome { request, outcome: outcome.clone() })
             }
-            ClientOutput::Events { watch, payload, .. } if watch.0 >= OBSERVER => {
-                (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % RANGE), payload: payload.clone() })
+            ClientOutput::Events { watch, payload, .. } if watch.0 >= OBSERVER_ID => {
+                (watch.0, RecipeInput::Events { watch: WatchId(watch.0 % ID_RANGE), payload: payload.clone() })
             }
-            ClientOutput::WatchEnded { watch, why } if watch.0 >= OBSERVER => {
+            ClientOutput::WatchEnded { watch, why } if watch.0 >= OBSERVER_ID => {
                 sometimes!(self.outcome, RecipeWatchCompacted, *why != WatchEnd::Closed);
-                (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % RANGE) })
+                (watch.0, RecipeInput::WatchEnded { watch: WatchId(watch.0 % ID_RANGE) })
             }
             _ => return false,
         };
-        if number % RANGE != WRITE {
-            self.put_claim(name, Span::ZERO, ClaimStep::Input(number - number % RANGE, input));
+        if number % ID_RANGE != WRITE_ID {
+            self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(number - number % ID_RANGE, input));
         }
         true
     }
 
     /// Processes an event for a recipe. Returns the inputs for the client.
-    pub(super) fn step_claim(&mut self, name: u8, step: ClaimStep) -> Vec<ClientInput> {
+    pub(super) fn step_claim(&mut self, client_id: u8, step: ClaimStep) -> Vec<ClientInput> {
         let (id, input) = match step {
             // The client was paused when the safety phase ended.
             ClaimStep::Begin if self.phase != Phase::Safety => return Vec::new(),
-            ClaimStep::Begin => (self.new_claim(name), RecipeInput::Wake),
+            ClaimStep::Begin => (self.new_claim(client_id), RecipeInput::Wake),
             ClaimStep::Input(id, input) => (id, input),
-            ClaimStep::Write(fence) => return self.write_guarded(name, &fence).into_iter().collect(),
+            ClaimStep::Write(fence) => return self.write_guarded(client_id, &fence).into_iter().collect(),
             ClaimStep::Compact => {
-                let compact = Operation::Compact { revision: self.past.latest() };
-                return self.submit_write(name, encode_list(&[compact]).into()).into_iter().collect();
+                let compact = Operation::Compact { revision: self.change_log.latest() };
+                return self.submit_write(client_id, encode_list(&[compact]).into()).into_iter().collect();
             }
-            ClaimStep::LateWrite(payload) => return self.submit_write(name, payload).into_iter().collect(),
+            ClaimStep::LateWrite(payload) => return self.submit_write(client_id, payload).into_iter().collect(),
         };
         let is_answer = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
         let now = self.now();
-        let ((outputs, timer), clock) = match self.recipes(name) {
-            Recipes { observer: Some(running), .. } if id == OBSERVER => (running.step(now, input), running.clock),
+        let ((outputs, timer), clock) = match self.recipes(client_id) {
+            Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
             Recipes { claim: Some(SimClaim { running, id: current, .. }), .. } if id == *current => {
                 (running.step(now, input), running.clock)
             }
             _ => return Vec::new(),
         };
         if let Some(at) = timer {
-            self.put_claim(name, at.since(now), ClaimStep::Input(id, RecipeInput::Wake));
+            self.schedule_claim_step(client_id, at.since(now), ClaimStep::Input(id, RecipeInput::Wake));
         }
         let perform = |output| match output {
-            RecipeOutput::Submit { request, ask, payload, deadline } => {
-                self.submit_for_recipe(name, id + request.0, ask, payload, clock.when(now, deadline))
+            RecipeOutput::Submit { request, execution_mode, payload, deadline } => {
+                self.submit_for_recipe(client_id, id + request.0, execution_mode, payload, clock.when(now, deadline))
             }
             RecipeOutput::Watch { watch, payload, from } => {
                 Some(ClientInput::Watch { watch: WatchId(id + watch.0), payload, from })
             }
             RecipeOutput::EndWatch { watch } => Some(ClientInput::Unwatch { watch: WatchId(id + watch.0) }),
             RecipeOutput::Report(report) => {
-                self.handle_report(name, id, clock, report);
+                self.handle_report(client_id, id, clock, report);
                 None
             }
             RecipeOutput::Finished => {
-                self.finish_claim(name, id, is_answer);
+                self.finish_claim(client_id, id, is_answer);
                 None
             }
         };
@@ -224,14 +226,18 @@ impl World {
     }
 
     /// Returns the id of the claim.
-    fn new_claim(&mut self, name: u8) -> u64 {
-        let (begun, choose) = (self.recipes(name).begun, self.choose);
+    fn new_claim(&mut self, client_id: u8) -> u64 {
+        let (begun, choose) = (self.recipes(client_id).begun, self.choose);
         let workload = &self.scenario.workload;
-        let words = [u64::from(name), begun, 1];
+        let rng_key = [u64::from(client_id), begun, 1];
         let draw = |low: u64, high: u64, what| {
-            choose.span((Span::millis(low), Span::millis(high)), Stream::Claim, &[words[0], words[1], words[2], what])
+            choose.span(
+                (Span::millis(low), Span::millis(high)),
+                Stream::Claim,
+                &[rng_key[0], rng_key[1], rng_key[2], what],
+            )
         };
-        let timeout = if choose.chance(250_000, Stream::Claim, &words) { draw(1, 500, 0) } else { Span::secs(600) };
+        let timeout = if choose.chance(250_000, Stream::Claim, &rng_key) { draw(1, 500, 0) } else { Span::secs(600) };
         let (ttl, hold_time) = match workload.lease {
             Span::ZERO => (draw(150, LEASE_MAX.0 / 1_000_000, 1), draw(0, 300, 2)),
             ttl => (ttl, self.scenario.run),
@@ -242,129 +248,144 @@ impl World {
             ClaimKind::Semaphore(permits) => Some(Target::semaphore(NAME, permits.into())),
             ClaimKind::Lease => None,
         };
-        let is_fast = choose.chance(250_000, Stream::Claim, &[words[0]]);
+        let is_fast = choose.chance(250_000, Stream::Claim, &[rng_key[0]]);
         let skew = i64::from(workload.claim_faults) * if is_fast { SKEW } else { -SKEW };
         let give_up = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
-        let recipe = Claim::new(ClaimOptions { target, ttl, give_up }, choose.u64(Stream::Claim, &words));
-        let (running, id) = (Running::new(recipe, skew), OBSERVER + begun * RANGE);
-        self.recipes(name).claim =
+        let recipe = Claim::new(ClaimOptions { target, ttl, give_up }, choose.u64(Stream::Claim, &rng_key));
+        let (running, id) = (RunningRecipe::new(recipe, skew), OBSERVER_ID + begun * ID_RANGE);
+        self.recipes(client_id).claim =
             Some(SimClaim { running, id, ttl, hold_time, fence: None, ended: None, failures: 0 });
         id
     }
 
     /// With `claim_faults=on`, some requests time out early and may still take effect later. Some proclamations are
     /// refused, as by a store that has reached its quota.
-    fn submit_for_recipe(&mut self, name: u8, number: u64, ask: Ask, payload: Bytes, due: Time) -> Option<ClientInput> {
-        let (operation, words) = (OperationId(number), [u64::from(name), number, 0, 0, 0]);
+    fn submit_for_recipe(
+        &mut self,
+        client_id: u8,
+        number: u64,
+        execution_mode: ExecutionMode,
+        payload: Bytes,
+        due: Time,
+    ) -> Option<ClientInput> {
+        let (operation, rng_key) = (OperationId(number), [u64::from(client_id), number, 0, 0, 0]);
         let has_faults = self.scenario.workload.claim_faults && self.phase == Phase::Safety;
-        let deadline = match has_faults.then(|| self.choose.between(0, 7, Stream::Claim, &words)) {
+        let deadline = match has_faults.then(|| self.choose.between(0, 7, Stream::Claim, &rng_key)) {
             Some(0) => {
                 let longest = self.scenario.client_network.delay.1.times(2);
-                due.min(self.now() + self.choose.span((Span(1), longest + Span(1)), Stream::Claim, &words[..4]))
+                due.min(self.now() + self.choose.span((Span(1), longest + Span(1)), Stream::Claim, &rng_key[..4]))
             }
             Some(1 | 2) if is_proclamation(&payload) => {
                 let outcome = Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Full { limit: 0 }) };
-                self.pass_to_claim(name, &ClientOutput::Complete { operation, outcome });
+                self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
             // One session keeps the order of its writes, but a driver may use several.
-            Some(3) if ask == Ask::Write => {
-                let delay = self.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &words[..4]);
-                self.put_claim(name, delay, ClaimStep::LateWrite(payload));
+            Some(3) if execution_mode == ExecutionMode::Write => {
+                let delay = self.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &rng_key[..4]);
+                self.schedule_claim_step(client_id, delay, ClaimStep::LateWrite(payload));
                 let outcome = Outcome::Unknown { why: WhyUnknown::Deadline };
-                self.pass_to_claim(name, &ClientOutput::Complete { operation, outcome });
+                self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
             _ => due,
         };
         let is_urgent = iosdb_store::is_refresh(&payload);
-        Some(ClientInput::Submit { operation, ask, caller: Default::default(), payload, deadline, is_urgent })
+        Some(ClientInput::Submit {
+            operation,
+            execution_mode,
+            caller: Default::default(),
+            payload,
+            deadline,
+            is_urgent,
+        })
     }
 
-    fn handle_report(&mut self, name: u8, id: u64, clock: Clock, report: Report) {
+    fn handle_report(&mut self, client_id: u8, id: u64, clock: Clock, report: Report) {
         let (now, is_healed) = (self.now(), matches!(self.phase, Phase::Liveness(_)));
         sometimes!(self.outcome, ClaimInDoubt, matches!(report, Report::Unconfirmed(_)));
         match report {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
-                self.hold(name, id, Holding { until: clock.when(now, holding.until), ..holding });
+                self.hold(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
             }
             Report::Ended(End::Failed(why)) => {
-                self.report_violation(Oracle::Lock, format!("a recipe of c{name} fails: {why}"));
+                self.report_violation(Oracle::Lock, format!("a recipe of c{client_id} fails: {why}"));
             }
             Report::Ended(end) => {
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::GivenUp);
                 // The leases of other claims may be shorter than any answer takes.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
-                    self.check_loss(|| format!("the lease of c{name}"));
+                    self.check_stability(|| format!("the lease of c{client_id}"));
                 }
-                self.recipes(name).claim.as_mut().expect("observers are not released").ended = Some(clock.at(now));
-                self.stop_holding(name);
+                self.recipes(client_id).claim.as_mut().expect("observers are not released").ended = Some(clock.at(now));
+                self.stop_holding(client_id);
             }
             Report::Repeating { .. } => {
-                if let Some(claim) = self.recipes(name).claim.as_mut().filter(|claim| is_healed && claim.id == id) {
+                if let Some(claim) = self.recipes(client_id).claim.as_mut().filter(|claim| is_healed && claim.id == id)
+                {
                     claim.failures = claim.failures.saturating_add(1);
                     if claim.failures == FAILURES_MAX {
-                        self.put_claim(name, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+                        self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
                     }
                 }
             }
             Report::Proclaimed { revision } => {
                 self.outcome.marks.insert(Mark::Proclaimed);
-                self.trace_claim(name, "proclaims", || format!("has proclaimed a value at revision {revision}"));
+                self.trace_claim(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
             }
             Report::NotProclaimed { .. } => self.outcome.marks.insert(Mark::ProclamationRefused),
-            Report::Leader(leader) => self.check_observed(name, leader),
+            Report::Leader(leader) => self.check_observed(client_id, leader),
             Report::Waiting { .. } => {}
         }
     }
 
     /// The application learns that it holds its claim. `holding.until` is in simulated time.
-    fn hold(&mut self, name: u8, id: u64, holding: Holding) {
+    fn hold(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.scenario.workload;
         let (kind, compacts) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
         let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, word) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
-        if self.check_holder(name, holding) {
+        if self.check_holder(client_id, holding) {
             let is_healed = matches!(self.phase, Phase::Liveness(_));
-            let claim = self.recipes(name).claim.as_mut().expect("only a claim is held");
+            let claim = self.recipes(client_id).claim.as_mut().expect("only a claim is held");
             let hold_time = if is_healed { Span::ZERO } else { claim.hold_time };
             claim.fence = fence;
-            self.put_claim(name, hold_time, ClaimStep::Input(id, RecipeInput::Release));
+            self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
             let choose = self.choose;
-            let during = |words: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, words);
+            let during = |rng_key: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, rng_key);
             if let Some(fence) = guard.clone() {
-                // If the cluster does not answer this write, the client repeats it, even after the lock is lost.
-                self.put_claim(name, during(&[u64::from(name), word]), ClaimStep::Write(fence));
+                // If the cluster does not answer this write, the client retries it, even after the lock is lost.
+                self.schedule_claim_step(client_id, during(&[u64::from(client_id), word]), ClaimStep::Write(fence));
             }
             if compacts {
-                self.put_claim(name, during(&[id, word, 0]), ClaimStep::Compact);
+                self.schedule_claim_step(client_id, during(&[id, word, 0]), ClaimStep::Compact);
             }
             if kind == ClaimKind::Election {
                 let mut times = [1, 2, 3, 4].map(|nth| during(&[id, word, nth]));
                 times.sort_unstable();
                 for (value, after) in (1_u8..).zip(times) {
                     let value = Bytes::from(value.to_string());
-                    self.put_claim(name, after, ClaimStep::Input(id, RecipeInput::Proclaim { value }));
+                    self.schedule_claim_step(client_id, after, ClaimStep::Input(id, RecipeInput::Proclaim { value }));
                 }
             }
         }
         if let Some(fence) = guard {
-            self.put_claim(name, Span::millis(1), ClaimStep::Write(fence));
+            self.schedule_claim_step(client_id, Span::millis(1), ClaimStep::Write(fence));
         }
     }
 
     /// `is_answer` says whether the last input of the recipe was an answer of the store.
-    fn finish_claim(&mut self, name: u8, id: u64, is_answer: bool) {
+    fn finish_claim(&mut self, client_id: u8, id: u64, is_answer: bool) {
         let now = self.now();
-        let Some(claim) = self.recipes(name).claim.take_if(|claim| claim.id == id) else { return };
+        let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
         // After a time to live, a claim stops trying to revoke its lease.
         let is_revoked = is_answer && claim.ended.is_some_and(|ended| claim.running.clock.at(now) < ended + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
-            self.check_released(name, &fence);
+            self.check_released(client_id, &fence);
         }
         if self.phase == Phase::Safety {
-            self.claim_later(name);
+            self.claim_later(client_id);
         }
     }
 
@@ -374,22 +395,22 @@ impl World {
         }
     }
 
-    fn write_guarded(&mut self, name: u8, fence: &Fence) -> Option<ClientInput> {
+    fn write_guarded(&mut self, client_id: u8, fence: &Fence) -> Option<ClientInput> {
         let token = fence.token.to_string();
         let put = Operation::put(GUARDED, token.as_bytes());
         let fenced = Transaction::default().when(fence.compare()).then(put);
         let write = if self.scenario.workload.tokens { fenced.operation() } else { put };
-        let input = self.submit_write(name, encode_list(&[write]).into())?;
-        self.trace_claim(name, "guarded write", || format!("sends the write \"guarded = {token}\""));
+        let input = self.submit_write(client_id, encode_list(&[write]).into())?;
+        self.trace_claim(client_id, "guarded write", || format!("sends the write \"guarded = {token}\""));
         Some(input)
     }
 
-    fn submit_write(&mut self, name: u8, payload: Bytes) -> Option<ClientInput> {
-        let operation = OperationId(self.recipes(name).claim.as_ref()?.id + WRITE);
+    fn submit_write(&mut self, client_id: u8, payload: Bytes) -> Option<ClientInput> {
+        let operation = OperationId(self.recipes(client_id).claim.as_ref()?.id + WRITE_ID);
         let deadline = self.now() + self.scenario.cluster.client_deadline;
         Some(ClientInput::Submit {
             operation,
-            ask: Ask::Write,
+            execution_mode: ExecutionMode::Write,
             caller: Default::default(),
             payload,
             deadline,
@@ -401,15 +422,15 @@ impl World {
     /// holder beyond the end of the run, so it leaves too.
     pub(super) fn release_claims(&mut self) {
         let is_long = self.scenario.workload.lease > Span::ZERO;
-        for name in 0..self.scenario.cluster.clients {
-            let leaves = is_long || self.claim_log.is_holder(name);
-            if let Some(id) = self.recipes(name).claim.as_ref().map(|claim| claim.id).filter(|_| leaves) {
-                self.put_claim(name, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+        for client_id in 0..self.scenario.cluster.clients {
+            let leaves = is_long || self.claim_log.is_holder(client_id);
+            if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| leaves) {
+                self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
         }
     }
 
-    /// What recipes still have to do at the end of a run.
+    /// Describes the unfinished work of recipes at the end of a run.
     pub(super) fn unfinished_claims(&self) -> Option<&'static str> {
         let has_keys = |id: NodeId| {
             let node = self.processes[usize::from(id.0)].node.as_ref();
@@ -423,7 +444,7 @@ impl World {
         } else if self.claim_log.has_stale_observer() {
             Some("an observer has not reported the last change of the leader")
         } else {
-            // If the leader is outside the core, a member may never hear that a key is gone.
+            // If the leader is outside the core, a member may never learn that a key is gone.
             (!self.leader_is_cut_off() && self.budget.core().iter().any(has_keys))
                 .then_some("the key of a claim is left")
         }

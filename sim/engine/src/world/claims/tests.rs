@@ -49,14 +49,16 @@ fn lock_has_one_holder_and_growing_tokens() {
 fn semaphore_has_no_more_holders_than_permits() {
     let held_by = |clients: u8| {
         violated(ClaimKind::Semaphore(2), |world| {
-            (0..clients).for_each(|name| _ = world.check_holder(name, holding(9 - u64::from(name), Time::NEVER)));
+            (0..clients).for_each(|client_id| {
+                _ = world.check_holder(client_id, holding(9 - u64::from(client_id), Time::NEVER))
+            });
         })
     };
     assert_eq!((held_by(2), held_by(3)), (None, BROKEN));
 }
 
 #[test]
-fn key_lasts_as_long_as_its_holder_believes() {
+fn key_exists_until_the_holders_deadline() {
     let deleted = |until| {
         violated(ClaimKind::Lock, |world| {
             world.check_holder(0, holding(5, until));

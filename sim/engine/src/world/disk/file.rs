@@ -7,7 +7,7 @@ use iosdb_core::FileId;
 
 /// A write that no sync has covered yet.
 #[derive(Clone, Debug)]
-pub(super) struct Unsynced {
+pub(super) struct CachedWrite {
     pub(super) nth: u32,
     pub(super) incarnation: u32,
     pub(super) offset: u64,
@@ -18,24 +18,24 @@ pub(super) struct Unsynced {
 
 /// The state of a file's directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Entry {
+pub(super) enum DirEntry {
     /// The entry is durable.
     Durable,
     /// Created in the page cache only: a power loss may remove the file.
-    Fresh { nth: u32, incarnation: u32 },
+    Created { nth: u32, incarnation: u32 },
     /// Removed in the page cache only: a power loss may restore the file.
-    Gone { nth: u32, incarnation: u32 },
+    Removed { nth: u32, incarnation: u32 },
 }
 
 /// The state of one file on disk.
 #[derive(Clone, Debug)]
 pub(super) struct File {
     pub(super) id: FileId,
-    pub(super) entry: Entry,
+    pub(super) entry: DirEntry,
     pub(super) size: u64,
     /// Durable bytes, all below `size`.
     pub(super) image: Extents,
-    pub(super) unsynced: Vec<Unsynced>,
+    pub(super) unsynced: Vec<CachedWrite>,
     /// Unreadable ranges, as start and end offsets.
     pub(super) latent: Vec<(u64, u64)>,
 }
@@ -55,7 +55,7 @@ impl File {
     }
 
     /// Applies a power loss.
-    pub(super) fn settle(
+    pub(super) fn lose_power(
         &mut self,
         effect: &mut impl FnMut(UnsyncedWrite) -> Persistence,
         crash_damage: &mut CrashDamage,
@@ -81,24 +81,24 @@ impl File {
             }
         }
         let (nth, incarnation) = match self.entry {
-            Entry::Durable => return,
-            Entry::Fresh { nth, incarnation } | Entry::Gone { nth, incarnation } => (nth, incarnation),
+            DirEntry::Durable => return,
+            DirEntry::Created { nth, incarnation } | DirEntry::Removed { nth, incarnation } => (nth, incarnation),
         };
         let effect = effect(UnsyncedWrite { nth, incarnation, file: self.id, offset: u64::MAX });
         match self.entry {
-            Entry::Fresh { .. } => match effect {
+            DirEntry::Created { .. } => match effect {
                 Persistence::Lost => {
                     crash_damage.entries += 1;
                     return;
                 }
                 // The entry survived without the size: the size is synced together with the content or not at all.
-                Persistence::Torn(bits) => self.cut(bits % (self.size + 1)),
+                Persistence::Torn(bits) => self.truncate(bits % (self.size + 1)),
                 Persistence::Kept => {}
             },
             _ if effect == Persistence::Lost => crash_damage.entries += 1,
             _ => return,
         }
-        self.entry = Entry::Durable;
+        self.entry = DirEntry::Durable;
     }
 
     /// Keeps part of a write: a prefix of its bytes, or any subset of its sectors.
@@ -119,7 +119,7 @@ impl File {
         }
     }
 
-    fn cut(&mut self, size: u64) {
+    fn truncate(&mut self, size: u64) {
         self.size = size;
         self.image.erase(size, u64::MAX);
     }

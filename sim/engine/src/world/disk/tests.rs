@@ -23,30 +23,33 @@ fn submit(disk: &mut SimDisk, op: u64, incarnation: u32, action: DiskAction) -> 
     disk.submit(OpId(op), incarnation, action, Span::millis(op))
 }
 
-fn seen(disk: &mut SimDisk, offset: u64) -> u8 {
+fn read_byte(disk: &mut SimDisk, offset: u64) -> u8 {
     disk.read(SEGMENT, offset, 1).unwrap()[0]
 }
 
 #[test]
-fn completed_writes_survive_a_power_loss_and_each_other_write_has_its_own_fate() {
+fn power_loss_affects_only_unsynced_writes() {
     for (effect, expected) in [(Persistence::Lost, 0), (Persistence::Kept, b'b')] {
         let mut disk = with_segment();
         write(&mut disk, 1, 100, bytes(b'a', 10));
         assert_eq!(disk.complete(OpId(1)).1, None);
         write(&mut disk, 2, 200, bytes(b'b', 10));
         disk.crash_power(|_| effect);
-        assert_eq!((seen(&mut disk, 0), seen(&mut disk, 100), seen(&mut disk, 200)), (b'h', b'a', expected));
+        assert_eq!(
+            (read_byte(&mut disk, 0), read_byte(&mut disk, 100), read_byte(&mut disk, 200)),
+            (b'h', b'a', expected)
+        );
     }
 }
 
 #[test]
-fn a_process_crash_keeps_unsynced_writes_until_the_power_goes() {
+fn process_crash_keeps_unsynced_writes_until_power_loss() {
     let mut disk = with_segment();
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
-    assert_eq!(seen(&mut disk, 100), b'a', "the page cache still has it");
+    assert_eq!(read_byte(&mut disk, 100), b'a', "the page cache still has it");
     let crash_damage = disk.crash_power(|_| Persistence::Lost);
-    assert_eq!((seen(&mut disk, 100), crash_damage.lost), (0, 1), "but nothing ever synced it");
+    assert_eq!((read_byte(&mut disk, 100), crash_damage.lost), (0, 1), "but nothing ever synced it");
 }
 
 #[test]
@@ -57,32 +60,32 @@ fn a_later_sync_of_the_file_covers_writes_of_an_earlier_incarnation() {
     write(&mut disk, 2, 200, bytes(b'b', 10));
     disk.complete(OpId(2));
     disk.crash_power(|_| Persistence::Lost);
-    assert_eq!((seen(&mut disk, 100), seen(&mut disk, 200)), (b'a', b'b'));
+    assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 200)), (b'a', b'b'));
 }
 
 #[test]
-fn after_a_failed_sync_the_bytes_are_readable_and_no_later_sync_writes_them() {
+fn failed_sync_leaves_data_readable_but_not_durable() {
     let mut disk = with_segment();
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.fail(OpId(1));
-    assert_eq!(seen(&mut disk, 100), b'a');
+    assert_eq!(read_byte(&mut disk, 100), b'a');
     write(&mut disk, 2, 200, bytes(b'b', 10));
     disk.complete(OpId(2));
     write(&mut disk, 3, 105, bytes(b'c', 1));
     disk.complete(OpId(3));
-    assert_eq!((seen(&mut disk, 100), seen(&mut disk, 105)), (b'a', b'c'), "the newer bytes lie on top");
+    assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 105)), (b'a', b'c'), "the newer bytes lie on top");
     write(&mut disk, 4, 300, bytes(b'd', 10));
     disk.fail(OpId(4));
     disk.crash_power(|_| Persistence::Lost);
-    assert_eq!(seen(&mut disk, 300), 0);
+    assert_eq!(read_byte(&mut disk, 300), 0);
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_can_be_again_once_something_in_it_is_written() {
+fn rewriting_an_unreadable_sector_repairs_it() {
     let mut disk = with_segment();
     write(&mut disk, 1, 0, bytes(b'a', 3 * SECTOR as usize));
     disk.complete(OpId(1));
-    assert!(disk.hide(SEGMENT, 0, 2 * SECTOR) && !disk.hide(SEGMENT, 0, 2 * SECTOR));
+    assert!(disk.make_unreadable(SEGMENT, 0, 2 * SECTOR) && !disk.make_unreadable(SEGMENT, 0, 2 * SECTOR));
     let read = |disk: &mut SimDisk, sector: u64| disk.read(SEGMENT, sector * SECTOR, 10).map(|bytes| bytes[0]);
     assert_eq!([0, 1, 2].map(|sector| read(&mut disk, sector)), [Err(DiskError::Io), Err(DiskError::Io), Ok(b'a')]);
     write(&mut disk, 2, SECTOR + 100, bytes(b'b', 1));
@@ -91,7 +94,7 @@ fn a_sector_that_cannot_be_read_can_be_again_once_something_in_it_is_written() {
 }
 
 #[test]
-fn operations_on_one_file_wait_for_each_other_and_those_that_wait_are_never_written() {
+fn operations_on_one_file_are_serialised_and_crash_drops_queued_ones() {
     let mut disk = with_segment();
     submit(&mut disk, 1, 1, DiskAction::Write { file: SEGMENT, writes: vec![(100, bytes(b'a', 1))] });
     let runs = submit(&mut disk, 2, 1, DiskAction::Write { file: SEGMENT, writes: vec![(200, bytes(b'b', 1))] });
@@ -99,11 +102,11 @@ fn operations_on_one_file_wait_for_each_other_and_those_that_wait_are_never_writ
     let runs = submit(&mut disk, 3, 1, DiskAction::Remove { file: FileId::Segment(9) });
     assert!(runs, "another file is free");
     disk.crash_power(|_| Persistence::Kept);
-    assert_eq!((seen(&mut disk, 100), seen(&mut disk, 200)), (b'a', 0));
+    assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 200)), (b'a', 0));
 }
 
 #[test]
-fn a_created_file_may_vanish_or_be_short_and_a_removed_one_may_come_back() {
+fn power_loss_may_undo_unsynced_creation_or_removal() {
     let second = FileId::Segment(2);
     for (effect, expected) in
         [(Persistence::Lost, None), (Persistence::Torn(7), Some(7)), (Persistence::Kept, Some(SIZE))]
@@ -127,7 +130,7 @@ fn a_created_file_may_vanish_or_be_short_and_a_removed_one_may_come_back() {
 }
 
 #[test]
-fn the_end_of_any_creation_makes_the_entries_of_its_directory_durable() {
+fn file_creation_syncs_the_directory() {
     let mut disk = with_segment();
     submit(&mut disk, 1, 1, DiskAction::Create { file: FileId::Segment(2), size: SIZE, head: Bytes::new() });
     disk.crash_process(|_, _| 1);
@@ -138,7 +141,7 @@ fn the_end_of_any_creation_makes_the_entries_of_its_directory_durable() {
 }
 
 #[test]
-fn a_torn_write_leaves_a_prefix_or_a_set_of_sectors_and_nothing_else() {
+fn torn_write_keeps_a_prefix_or_whole_sectors() {
     let (mut prefixes, mut sectors) = (0, 0);
     for bits in 0..512 {
         let mut disk = with_segment();
@@ -169,7 +172,7 @@ fn damage_changes_durable_bytes_only() {
     write(&mut disk, 1, 3, bytes(b'w', 1));
     disk.crash_process(|_, steps| steps);
     assert!(disk.damage(SEGMENT, 3, b"y"));
-    assert_eq!(seen(&mut disk, 3), b'w', "the page cache lies on top");
+    assert_eq!(read_byte(&mut disk, 3), b'w', "the page cache lies on top");
     assert!(!disk.damage(FileId::Segment(9), 0, b"x"), "no such file");
 }
 
@@ -182,21 +185,21 @@ fn only_a_power_loss_reveals_a_lying_disk() {
         disk.lie();
         write(&mut disk, 2, 0, bytes(2, 8));
         disk.complete(OpId(2));
-        assert_eq!((seen(&mut disk, 0), disk.lies()), (2, true));
+        assert_eq!((read_byte(&mut disk, 0), disk.lies()), (2, true));
         if power {
             disk.crash_power(|_| Persistence::Kept);
         } else {
             disk.crash_process(|_, steps| steps);
-            disk.come_true();
+            disk.stop_lying();
         }
-        assert_eq!((seen(&mut disk, 0), disk.lies()), (if power { 1 } else { 2 }, false));
+        assert_eq!((read_byte(&mut disk, 0), disk.lies()), (if power { 1 } else { 2 }, false));
         disk.crash_power(|_| Persistence::Lost);
-        assert_eq!(seen(&mut disk, 0), if power { 1 } else { 2 }, "the completed write is durable");
+        assert_eq!(read_byte(&mut disk, 0), if power { 1 } else { 2 }, "the completed write is durable");
     }
 }
 
 #[test]
-fn a_copy_contains_all_readable_data_and_restoring_it_replaces_the_whole_disk() {
+fn copy_holds_all_readable_data_and_restore_replaces_the_disk() {
     let mut disk = with_segment();
     write(&mut disk, 1, 0, bytes(1, 8));
     disk.crash_process(|_, steps| steps);
@@ -205,7 +208,7 @@ fn a_copy_contains_all_readable_data_and_restoring_it_replaces_the_whole_disk() 
     disk.complete(OpId(2));
     disk.apply_now(DiskAction::Create { file: FileId::Segment(2), size: SIZE, head: bytes(b'n', 16) });
     disk.restore();
-    assert_eq!((seen(&mut disk, 0), disk.files().unwrap()), (1, vec![(SEGMENT, SIZE)]));
+    assert_eq!((read_byte(&mut disk, 0), disk.files().unwrap()), (1, vec![(SEGMENT, SIZE)]));
     disk.crash_power(|_| Persistence::Lost);
-    assert_eq!(seen(&mut disk, 0), 1, "copying the directory syncs it");
+    assert_eq!(read_byte(&mut disk, 0), 1, "copying the directory syncs it");
 }

@@ -62,14 +62,14 @@ fn run(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
 fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) -> &'static str {
     let index = (part != RotPart::Identity).then_some(1);
     match budget.choose(Chooser::new(1), NodeId(node), part, index, damage) {
-        Choice::Nothing => "nothing",
-        Choice::Forbidden => "forbidden",
-        Choice::Snapshot(_) | Choice::Segment(_) => {
-            budget.rotted(NodeId(node), None, part, damage, (FileId::Identity, 0, 1));
+        RotTarget::Nothing => "nothing",
+        RotTarget::Forbidden => "forbidden",
+        RotTarget::Snapshot(_) | RotTarget::Segment(_) => {
+            budget.record_rot(NodeId(node), None, part, damage, (FileId::Identity, 0, 1));
             "done"
         }
-        Choice::Bytes(record, file, (offset, length)) => {
-            budget.rotted(NodeId(node), record, part, damage, (file, offset, length));
+        RotTarget::Bytes(record, file, (offset, length)) => {
+            budget.record_rot(NodeId(node), record, part, damage, (file, offset, length));
             "done"
         }
     }
@@ -88,7 +88,7 @@ fn under_changes_the_clean_disks_contain_a_phase_2_quorum() {
 }
 
 #[test]
-fn the_core_keeps_a_clean_recovery_quorum() {
+fn core_keeps_a_clean_phase1_quorum() {
     use {Damage::Bit, QuorumSpec::*, RotPart::Body};
     for (quorum, core, allowed) in
         [(Majority, &[0, 1, 2][..], 1), (AllIn, &[], 2), (OneIn, &[], 0), (Majority, &[1, 2], 1), (Fixed(1), &[], 0)]
@@ -100,14 +100,14 @@ fn the_core_keeps_a_clean_recovery_quorum() {
 }
 
 #[test]
-fn a_node_outside_of_the_core_spends_nothing_of_it() {
+fn damage_outside_the_core_is_allowed() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
 }
 
 #[test]
-fn a_whole_disk_is_lost_outside_of_the_core_only_and_not_before_the_bootstrap() {
+fn wipe_is_allowed_only_outside_the_core_after_bootstrap() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
     assert!(budget.may_wipe(N0, true));
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
@@ -117,7 +117,7 @@ fn a_whole_disk_is_lost_outside_of_the_core_only_and_not_before_the_bootstrap() 
 }
 
 #[test]
-fn a_record_never_loses_its_body_under_a_blank_slot() {
+fn body_rot_and_zeroed_slot_exclude_each_other() {
     let mut slot_first = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut slot_first, 0, RotPart::Slot, Damage::Zero), "done");
     assert_eq!(try_rot(&mut slot_first, 0, RotPart::Body, Damage::Bit), "nothing");
@@ -128,7 +128,7 @@ fn a_record_never_loses_its_body_under_a_blank_slot() {
 }
 
 #[test]
-fn no_sector_is_lost_that_may_hold_a_record_without_a_slot() {
+fn unreadable_sector_is_forbidden_in_file_with_slotless_record() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     let last = *budget.disks[0].records.last().expect("n0 has accepted something");
     budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
@@ -152,8 +152,8 @@ fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Bit), "done");
 }
 
-/// What n0 finds on an empty disk, with or without a loss.
-fn found(loss: bool) -> Recovered {
+/// The recovery result of n0 on an empty disk, with or without a loss.
+fn recovered_state(loss: bool) -> Recovered {
     let mut disk = crate::world::disk::SimDisk::default();
     let configuration = configuration(QuorumSpec::Majority);
     journal::format(N0, DiskNonce(1), &configuration).into_iter().for_each(|action| disk.apply_now(action));
@@ -163,28 +163,28 @@ fn found(loss: bool) -> Recovered {
 }
 
 #[test]
-fn a_node_that_finds_everything_is_clean_again() {
+fn complete_recovery_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Slot, Damage::Bit), "done");
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
-    assert!(budget.opened(N0, &found(true)));
+    assert!(budget.opened(N0, &recovered_state(true)));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 knows that it lost something");
-    assert!(budget.opened(N0, &found(false)));
+    assert!(budget.opened(N0, &recovered_state(false)));
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
 }
 
 #[test]
-fn a_node_that_reports_itself_complete_is_clean_again() {
+fn reported_repair_marks_the_disk_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
     budget.reported_complete(N0);
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n0 has not noticed the damage yet");
-    assert!(budget.opened(N0, &found(true)) && budget.is_repairing(N0));
+    assert!(budget.opened(N0, &recovered_state(true)) && budget.is_repairing(N0));
     budget.reported_complete(N0);
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
     assert!(budget.relies_on_repairs(), "n2 alone is not a quorum");
-    assert!(!budget.opened(N0, &found(true)), "a clean disk has no damage");
+    assert!(!budget.opened(N0, &recovered_state(true)), "a clean disk has no damage");
 }
 
 #[test]
@@ -203,10 +203,10 @@ fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
 
 #[test]
 fn a_disk_may_lie_if_intersecting_quorums_share_another_member_too() {
-    let spares = |nodes: u8, quorum, liars: &[u8]| {
+    let is_safe = |nodes: u8, quorum, liars: &[u8]| {
         let members = (0..nodes).map(NodeId).collect();
         let draft = ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() };
-        spares_somebody(&Configuration::new(draft).unwrap(), liars.iter().copied().map(NodeId).collect())
+        has_honest_intersection(&Configuration::new(draft).unwrap(), liars.iter().copied().map(NodeId).collect())
     };
     for (nodes, quorum, liars, spared) in [
         (3, QuorumSpec::Majority, &[0][..], false),
@@ -217,15 +217,15 @@ fn a_disk_may_lie_if_intersecting_quorums_share_another_member_too() {
         (6, QuorumSpec::Majority, &[], true),
         (1, QuorumSpec::Majority, &[0], false),
     ] {
-        assert_eq!(spares(nodes, quorum.clone(), liars), spared, "{nodes} {quorum:?} {liars:?}");
+        assert_eq!(is_safe(nodes, quorum.clone(), liars), spared, "{nodes} {quorum:?} {liars:?}");
     }
 }
 
 #[test]
-fn a_disk_that_lies_does_not_rot_meanwhile_and_its_copies_never_count_again() {
+fn lying_disk_neither_rots_nor_counts_as_clean() {
     let mut budget = budget(QuorumSpec::Majority, &[0, 1, 2]);
     budget.lies(N0);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "forbidden");
-    budget.lied(N0, true);
+    budget.lie_ended(N0, true);
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "n2 alone is not a quorum");
 }

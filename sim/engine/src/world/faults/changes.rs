@@ -16,7 +16,7 @@ use iosdb_core::{
 };
 
 /// The tag of all requests to change the configuration.
-const CHANGE: u64 = 9;
+const CHANGE_TAG: u64 = 9;
 
 impl Fault for Change {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
@@ -31,7 +31,7 @@ impl Fault for Reconfigure {
         }
         world.ask_to_set(Target::Leader, &self.settings);
         let occurrence = Occurrence { nth: occurrence.nth + 1, ..occurrence };
-        world.later(Some(self.retry.every), Scheduled::Fault { occurrence, begins: true });
+        world.schedule_after(Some(self.retry.every), Scheduled::Fault { occurrence, begins: true });
         true
     }
 }
@@ -64,9 +64,9 @@ impl World {
     /// forwards them.
     pub(super) fn ask_to_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
-            let words = [self.now().0, u64::from(change.epoch.0)];
+            let rng_key = [self.now().0, u64::from(change.epoch.0)];
             let members = &roster.in_force.draft.members;
-            let any = members.get(self.choose.u64(Stream::Force, &words) as usize % (2 * members.len()));
+            let any = members.get(self.choose.u64(Stream::Force, &rng_key) as usize % (2 * members.len()));
             let is_awake = |id: &&NodeId| !self.processes[usize::from(id.0)].paused;
             self.ask_for_change(*any.filter(is_awake).unwrap_or(&roster.node), change, force);
         }
@@ -77,6 +77,9 @@ impl World {
         if Configuration::new(change.draft.clone()).is_ok_and(|configuration| !self.budget.admit(configuration)) {
             return;
         }
-        self.ask(node, ClientRequest::new(CHANGE, Admin::ChangeMembers { change: Box::new(change), force }));
+        self.send_operator_request(
+            node,
+            ClientRequest::new(CHANGE_TAG, Admin::ChangeMembers { change: Box::new(change), force }),
+        );
     }
 }

@@ -4,7 +4,7 @@ use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::{
-        ClientId, End,
+        ClientId, Endpoint,
         faults::{CrashClient, Disconnect, PauseClient},
     },
     world::{World, trace_event::TraceEvent},
@@ -17,7 +17,7 @@ impl Fault for PauseClient {
         world.clients[usize::from(client)].paused = true;
         world.change_flow(client);
         if world.listener.is_some() {
-            world.trace(TraceEvent::Paused { end: End::Client(client) });
+            world.trace(TraceEvent::Paused { end: Endpoint::Client(client) });
         }
         true
     }

@@ -66,10 +66,10 @@ impl World {
         });
     }
 
-    /// Ends the standstill of a healed node's clock.
-    pub(in crate::world) fn settle_clock(&mut self, id: NodeId) {
+    /// Unfreezes the clock of a healed node.
+    pub(in crate::world) fn heal_clock(&mut self, id: NodeId) {
         let now = self.now();
-        if self.processes[usize::from(id.0)].clock.settle(now) {
+        if self.processes[usize::from(id.0)].clock.heal(now) {
             self.reset_timer(id);
         }
     }

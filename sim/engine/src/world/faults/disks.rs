@@ -46,7 +46,7 @@ impl World {
 impl Fault for FailDisk {
     /// Counted and described when the operation fails.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.processes[usize::from(occurrence.node().0)].impairment.failing = Some(self.back);
+        world.processes[usize::from(occurrence.node().0)].impairment.failing = Some(self.restart_after);
         true
     }
 }
@@ -82,13 +82,13 @@ impl Fault for FillDisk {
 }
 
 impl World {
-    /// From now on the disk takes no writes, or takes them again. The node learns of it.
+    /// From now on the disk blocks writes, or accepts them again. The node is notified.
     pub(in crate::world) fn block_disk(&mut self, id: NodeId, blocked: bool) {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
-            // In the queue it would overtake older news, if the pause ends at this instant.
+            // In the event queue it would overtake older notifications if the pause ends at this instant.
             if process.paused {
                 process.held.push(event);
             } else {
@@ -106,7 +106,7 @@ impl Fault for WipeDisk {
             world.outcome.counters.count(Counter::RotRefused);
             return false;
         }
-        if world.processes[usize::from(node.0)].runs() {
+        if world.processes[usize::from(node.0)].is_running() {
             world.crash(node, true, Some(Span::millis(10)));
         }
         world.processes[usize::from(node.0)].disk.wipe();

@@ -4,7 +4,7 @@ use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::{
-        End,
+        Endpoint,
         faults::{Clog, Cut, Heal, Isolate, Partition, Rerank, Sides},
     },
     world::{World, network::BlockId, trace_event::TraceEvent},
@@ -28,7 +28,7 @@ impl World {
         true
     }
 
-    /// Ends a block, for good if this was the last time. Returns whether it still existed.
+    /// Ends a block, permanently if this was the last time. Returns whether it still existed.
     fn unblock(&mut self, occurrence: Occurrence, last: bool) -> bool {
         let block = BlockId(occurrence.line);
         let existed = self.network.set_active(block, false);
@@ -41,7 +41,7 @@ impl World {
                     TraceEvent::CutEnded { block: Some(block) }
                 });
             }
-            self.release();
+            self.release_unclogged();
         }
         if last {
             self.network.unblock(block);
@@ -49,7 +49,7 @@ impl World {
         existed
     }
 
-    fn numbered(&self, links: &[(End, End)]) -> Vec<(u8, u8)> {
+    fn numbered(&self, links: &[(Endpoint, Endpoint)]) -> Vec<(u8, u8)> {
         links.iter().map(|(from, to)| (self.network.number(*from), self.network.number(*to))).collect()
     }
 }
@@ -114,7 +114,7 @@ impl Fault for Heal {
         if world.listener.is_some() {
             world.trace(TraceEvent::CutEnded { block: None });
         }
-        world.release();
+        world.release_unclogged();
         true
     }
 }

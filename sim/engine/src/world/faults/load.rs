@@ -23,11 +23,11 @@ impl Fault for Load {
         let (Writes { writes, value: bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);
         if nth == 0 {
             world.outcome.counters.count(Counter::Loads);
-            world.see_load(self.writes);
+            world.observe_load(self.writes);
         }
         if nth + 1 < writes {
             let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
-            world.later(Some(Span(over.0 / u64::from(writes))), next);
+            world.schedule_after(Some(Span(over.0 / u64::from(writes))), next);
         }
         let others = u32::from(world.scenario.cluster.clients) - 1;
         let client = nth.checked_rem(others).map_or(0, |other| other as u8 + 1);
@@ -60,7 +60,7 @@ impl World {
             Slow::Links => (&mut impairment.bandwidth, "network"),
         };
         *limit = rate;
-        self.see_capacity_change();
+        self.observe_capacity_change();
         self.describe(node, || {
             let (label, text) = match rate {
                 0 => ("wide again", format!("{part} has its usual capacity again")),

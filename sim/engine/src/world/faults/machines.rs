@@ -1,10 +1,10 @@
 //! Faults that stop, start and pause members.
 
-use super::{Fault, Occurrence, operators::TRANSFER};
+use super::{Fault, Occurrence, operators::TRANSFER_TAG};
 use crate::{
     outcome::Counter,
     scenario::{
-        End,
+        Endpoint,
         faults::{Crash, CrashAll, Pause, Restart, Resume, Stop, Transfer},
     },
     world::{World, trace_event::TraceEvent},
@@ -16,7 +16,7 @@ use iosdb_core::{
 
 impl Fault for Crash {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.crash(occurrence.node(), self.power.0, self.back)
+        world.crash(occurrence.node(), self.power.0, self.restart_after)
     }
 }
 
@@ -24,19 +24,19 @@ impl Fault for CrashAll {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let all: Vec<NodeId> = world.processes.iter().map(|process| process.id).collect();
         // No short circuit: every member must crash.
-        all.into_iter().fold(false, |any, node| world.crash(node, self.power.0, self.back) | any)
+        all.into_iter().fold(false, |any, node| world.crash(node, self.power.0, self.restart_after) | any)
     }
 }
 
 impl Fault for Stop {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &mut world.processes[usize::from(occurrence.node().0)];
-        if !process.runs() || process.paused || process.stopping.is_some() {
+        if !process.is_running() || process.paused || process.stopping.is_some() {
             return false;
         }
-        process.stopping = Some(self.back);
+        process.stopping = Some(self.restart_after);
         world.outcome.counters.count(Counter::Stops);
-        world.feed(occurrence.node(), Input::Shutdown, None);
+        world.step_node(occurrence.node(), Input::Shutdown, None);
         true
     }
 }
@@ -44,12 +44,15 @@ impl Fault for Stop {
 impl Fault for Transfer {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &world.processes[usize::from(occurrence.node().0)];
-        if !process.runs() || process.paused {
+        if !process.is_running() || process.paused {
             return false;
         }
         world.outcome.counters.count(Counter::TransfersCommanded);
         world.mark_transfer_command(occurrence.node(), self.to);
-        world.ask(occurrence.node(), ClientRequest::new(TRANSFER, Admin::Transfer { to: self.to }));
+        world.send_operator_request(
+            occurrence.node(),
+            ClientRequest::new(TRANSFER_TAG, Admin::Transfer { to: self.to }),
+        );
         true
     }
 }
@@ -63,13 +66,13 @@ impl Fault for Restart {
 impl Fault for Pause {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &mut world.processes[usize::from(occurrence.node().0)];
-        if !process.runs() || process.paused {
+        if !process.is_running() || process.paused {
             return false;
         }
         process.paused = true;
         world.outcome.counters.count(Counter::Pauses);
         if world.listener.is_some() {
-            world.trace(TraceEvent::Paused { end: End::Node(occurrence.node()) });
+            world.trace(TraceEvent::Paused { end: Endpoint::Node(occurrence.node()) });
         }
         true
     }

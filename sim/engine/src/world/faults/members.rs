@@ -1,5 +1,4 @@
-//! Changes of the members: disks join, an operator gives them votes and takes those of others, and removed members
-//! leave.
+//! Membership changes: new disks join, an operator adds and removes voters, and removed members stop.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -37,8 +36,8 @@ impl Fault for Replace {
 impl Fault for Members {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if let Some(roster) = world.roster_of(Target::Leader) {
-            let words = [occurrence.line as u64, u64::from(occurrence.nth)];
-            let force = world.choose.chance(500_000, Stream::Force, &words);
+            let rng_key = [occurrence.line as u64, u64::from(occurrence.nth)];
+            let force = world.choose.chance(500_000, Stream::Force, &rng_key);
             world.step_towards(&roster, self.nodes, force);
         }
         true
@@ -56,12 +55,12 @@ impl World {
         let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
         for id in add.iter() {
             let process = &self.processes[usize::from(id.0)];
-            if process.is_spare && !process.runs() {
+            if process.is_spare && !process.is_running() {
                 self.join(id);
             }
         }
         if wanted.intersection(members).is_empty() {
-            // The leader hands over to a member that stays, so it stays itself until there is one.
+            // The leader must transfer leadership to a remaining member, so it is not removed until one exists.
             remove.remove(roster.node);
         }
         let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;
@@ -69,13 +68,14 @@ impl World {
         self.ask_to_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
     }
 
-    /// Gives a machine an empty disk that joins the running cluster. Returns false if no member knows the bootstrap.
+    /// Gives a machine an empty disk that joins the running cluster. Returns false if no running member is
+    /// bootstrapped.
     fn join(&mut self, id: NodeId) -> bool {
         let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);
         let Some(bootstrapped) = bootstrapped else { return false };
         if !self.crash(id, true, Some(JOINS_AFTER)) {
             let incarnation = self.processes[usize::from(id.0)].incarnation;
-            self.later(Some(JOINS_AFTER), Scheduled::Start { node: id, incarnation });
+            self.schedule_after(Some(JOINS_AFTER), Scheduled::Start { node: id, incarnation });
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
@@ -99,7 +99,7 @@ impl World {
         true
     }
 
-    /// A removed member stops for good. Its machine may join again with an empty disk.
+    /// A removed member stops permanently. Its machine may join again with an empty disk.
     pub(in crate::world) fn leave(&mut self, id: NodeId, epoch: Epoch) {
         let now = self.now();
         self.check(|ghost| ghost.leaves(now, id, epoch));
@@ -113,12 +113,12 @@ impl World {
         sometimes!(self.outcome, AllInitialMembersLeft, are_gone);
     }
 
-    /// The machine that a client reaches at the address of `id`. Operators let the name of a removed member stand for
-    /// one that stays, because clients may know no other.
+    /// The machine that a client reaches at the address of `id`. Operators point the address of a removed member at a
+    /// remaining one, because clients may know no other address.
     pub(in crate::world) fn machine_at(&self, id: NodeId) -> NodeId {
         let process = &self.processes[usize::from(id.0)];
         let is_member = || self.ghost.as_ref().is_none_or(|ghost| ghost.last_members().contains(&id));
-        if process.runs() && !process.paused || is_member() {
+        if process.is_running() && !process.paused || is_member() {
             id
         } else {
             self.budget.core().iter().next().unwrap_or(id)

@@ -34,7 +34,7 @@ impl World {
             && self.outcome.counters.get(Counter::StatesMiscounted) > 0
     }
 
-    /// Replaces the state hash in a message of a member that miscounts.
+    /// Replaces the state hash in a message of a member with the `Miscount` fault.
     pub(in crate::world) fn miscount(&self, node: NodeId, message: &mut PeerMessage) {
         if self.processes[usize::from(node.0)].impairment.miscounts
             && let PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } = message
@@ -54,10 +54,10 @@ impl Fault for Outbid {
         for node in (0..nodes).map(NodeId) {
             let from = NodeId((node.0 + 1) % nodes);
             let process = &world.processes[usize::from(node.0)];
-            if process.runs() && !process.paused {
+            if process.is_running() && !process.paused {
                 let promised = View { round: self.round.0, node: from };
                 let message = PeerMessage::PreVoteReply { view: View::ZERO, missing_leader: false, promised };
-                world.feed(node, Input::Peer { from, message }, None);
+                world.step_node(node, Input::Peer { from, message }, None);
             }
         }
         world.outcome.counters.count(Counter::ViewsOutbid);

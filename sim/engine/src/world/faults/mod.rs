@@ -29,9 +29,9 @@ pub(crate) trait Fault: fmt::Debug {
     /// Begins the fault, for the first time or again. Returns whether it had an effect.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
-    /// Ends the fault after the time of its [`Lasting`](crate::scenario::Lasting) field; faults without one never end
-    /// by themselves. `last` is false if the fault recurs. Returns whether it still can: a heal ends a recurring
-    /// partition for good.
+    /// Ends the fault after the time of its [`FaultDuration`](crate::scenario::Lasting) field; faults without one never
+    /// end by themselves. `last` is false if the fault recurs. Returns whether it still can: a heal ends a recurring
+    /// partition permanently.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
         unreachable!("{self:?} does not end by itself")
     }
@@ -103,7 +103,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
 
 impl World {
     /// Executes a line of the plan, unless the safety phase is over.
-    pub(super) fn act(&mut self, line: usize, it: Option<NodeId>) {
+    pub(super) fn run_plan_line(&mut self, line: usize, it: Option<NodeId>) {
         if self.phase != Phase::Safety {
             return;
         }
@@ -111,7 +111,7 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::Acted { line, action: action.clone(), it });
         }
-        if self.carry_out(line, action, it) {
+        if self.perform_action(line, action, it) {
             self.outcome.fired[line] = true;
         } else if self.listener.is_some() {
             self.trace(TraceEvent::NoEffect { line });
@@ -119,7 +119,7 @@ impl World {
     }
 
     /// Returns whether the action had an effect.
-    fn carry_out(&mut self, line: usize, action: Action, it: Option<NodeId>) -> bool {
+    fn perform_action(&mut self, line: usize, action: Action, it: Option<NodeId>) -> bool {
         let target = match action.target().map(|target| self.resolve(target, it)) {
             Some(None) => return false,
             Some(found) => found,
@@ -143,7 +143,7 @@ impl World {
         let changed = fault.begin(self, occurrence);
         if changed {
             let time = action.lasting().and_then(|lasting| lasting.time);
-            self.later(time, Scheduled::Fault { occurrence, begins: false });
+            self.schedule_after(time, Scheduled::Fault { occurrence, begins: false });
         }
         changed
     }
@@ -165,7 +165,7 @@ impl World {
         if fault.end(self, occurrence, next.is_none())
             && let Some(flap) = next
         {
-            self.later(
+            self.schedule_after(
                 Some(flap.gap),
                 Scheduled::Fault { occurrence: Occurrence { nth: occurrence.nth + 1, ..occurrence }, begins: true },
             );

@@ -6,7 +6,7 @@ use crate::{
     oracle::Oracle,
     outcome::Counter,
     scenario::faults::Inspect,
-    world::{World, client::Record, client_driver::OPERATOR},
+    world::{World, client::OperationRecord, client_driver::OPERATOR},
 };
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
@@ -17,19 +17,19 @@ use iosdb_core::{
 use iosdb_store::Operation;
 
 /// The tag of every transfer command.
-pub(super) const TRANSFER: u64 = 0;
+pub(super) const TRANSFER_TAG: u64 = 0;
 /// Longer than any key that a store accepts.
 const LONG_KEY: [u8; 8 << 10] = [b'k'; 8 << 10];
 
 impl Fault for Inspect {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let process = &world.processes[usize::from(occurrence.node().0)];
-        if !process.runs() || process.paused {
+        if !process.is_running() || process.paused {
             return false;
         }
         world.outcome.counters.count(Counter::Inspections);
-        for request in questions().into_iter().chain(world.answered_writes()) {
-            world.ask(occurrence.node(), request);
+        for request in inspection_requests().into_iter().chain(world.answered_writes()) {
+            world.send_operator_request(occurrence.node(), request);
         }
         world.begin_backup(occurrence.node());
         true
@@ -37,8 +37,8 @@ impl Fault for Inspect {
 }
 
 /// One request of each kind. Their tags differ from those of transfers and changes.
-fn questions() -> Vec<ClientRequest> {
-    // Sessions are registered at an index from 1 on, so nobody has this one.
+fn inspection_requests() -> Vec<ClientRequest> {
+    // Sessions are registered at an index from 1 on, so this id is unused.
     let session = SessionId { index: Index::ZERO, position: 0 };
     let long = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
     vec![
@@ -56,34 +56,34 @@ fn questions() -> Vec<ClientRequest> {
 
 impl World {
     /// Sends a member a request of an operator, who ignores the answer. Checks still see it.
-    pub(in crate::world) fn ask(&mut self, node: NodeId, request: ClientRequest) {
+    pub(in crate::world) fn send_operator_request(&mut self, node: NodeId, request: ClientRequest) {
         // An event at an earlier request may have stopped the process.
-        if !self.processes[usize::from(node.0)].runs() {
+        if !self.processes[usize::from(node.0)].is_running() {
             return;
         }
-        let Some(request) = self.encoded(request) else { return };
+        let Some(request) = self.round_trip(request) else { return };
         self.outcome.marks.saw_request(&request);
-        self.check(|ghost| ghost.asked(node, OPERATOR, &request));
-        self.availability.asked(node, OPERATOR, &request, self.queue.now());
-        self.feed(node, Input::Client { connection: OPERATOR, request }, None);
+        self.check(|ghost| ghost.received_request(node, OPERATOR, &request));
+        self.availability.on_request(node, OPERATOR, &request, self.queue.now());
+        self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }
 
-    /// Notes the outcome of a transfer. Every read of the operator is invalid, so none may have a result.
-    pub(in crate::world) fn see_operator_answer(&mut self, node: NodeId, response: &ClientResponse) {
+    /// Records the outcome of a transfer. Every read of the operator is invalid, so none may have a result.
+    pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
-            // Another service may find sense in the nonsense.
+            // Another service may accept the invalid payload.
             ClientResponse::Read { .. } if self.subject.is_some() => return,
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));
             }
-            ClientResponse::Done { tag: TRANSFER } => Mark::TransferDone,
-            ClientResponse::Refused { request: RequestKey::Tag(TRANSFER), refusal } => match refusal {
+            ClientResponse::Done { tag: TRANSFER_TAG } => Mark::TransferDone,
+            ClientResponse::Refused { request: RequestKey::Tag(TRANSFER_TAG), refusal } => match refusal {
                 Refusal::NoTransfer(_) => Mark::TransferRefused,
                 Refusal::Deposed { .. } => Mark::TransferLost,
                 _ => return,
             },
             ClientResponse::Snapshot { .. } | ClientResponse::SnapshotBlock { .. } => {
-                return self.see_backup(node, response);
+                return self.on_backup_response(node, response);
             }
             _ => return,
         };
@@ -97,7 +97,7 @@ impl World {
         let answered =
             |operation: &iosdb_checker::history::Operation| matches!(operation.outcome, Outcome::Done { .. });
         let records = self.records.iter().zip(operations).filter(|(_, operation)| answered(operation));
-        let mut writes = records.filter_map(|(Record { key, request, .. }, _)| {
+        let mut writes = records.filter_map(|(OperationRecord { key, request, .. }, _)| {
             let (session, sequence) = (*key)?;
             Some(ClientRequest::new(
                 0,

@@ -25,7 +25,7 @@ fn send(network: &mut Network, now: u64, link: (u8, u8), index: u64) -> Vec<Time
 }
 
 #[test]
-fn a_decision_depends_on_the_message_and_not_on_what_else_was_sent() {
+fn delivery_is_independent_of_other_messages() {
     let mut scenario = scenario();
     scenario.network.drop = 300_000;
     scenario.network.duplicate = 300_000;
@@ -42,14 +42,14 @@ fn a_decision_depends_on_the_message_and_not_on_what_else_was_sent() {
 }
 
 #[test]
-fn a_link_keeps_its_order_unless_chance_says_otherwise() {
+fn link_is_fifo_by_default() {
     let mut network = network(&scenario());
     let times: Vec<_> = (0..100).flat_map(|index| send(&mut network, index, (0, 1), index)).collect();
     assert!(times.is_sorted() && times.len() == 100);
 }
 
 #[test]
-fn a_clients_stream_neither_repeats_nor_reorders() {
+fn client_stream_neither_duplicates_nor_reorders() {
     let mut scenario = scenario();
     let links = &mut scenario.client_network;
     (links.duplicate, links.reorder, links.late) = (500_000, 500_000, 100_000);
@@ -59,7 +59,7 @@ fn a_clients_stream_neither_repeats_nor_reorders() {
 }
 
 #[test]
-fn blocks_overlap_and_each_ends_by_itself() {
+fn overlapping_blocks_end_independently() {
     let mut network = network(&scenario());
     let (first, second) = (BlockId(0), BlockId(1));
     network.block(first, &[(0, 1), (0, 2)], false);
@@ -69,14 +69,14 @@ fn blocks_overlap_and_each_ends_by_itself() {
     assert_eq!((network.is_blocked(0, 1), network.is_blocked(0, 2)), (false, true));
     assert!(network.is_blocked(3, 2), "the client as well");
     assert!(send(&mut network, 0, (0, 2), 1).is_empty());
-    network.heal_for_ever([NodeId(0), NodeId(2)].into_iter().collect());
+    network.heal_permanently([NodeId(0), NodeId(2)].into_iter().collect());
     assert!(!network.is_blocked(0, 2));
     network.unblock(second);
     assert_eq!(send(&mut network, 0, (0, 1), 1).len(), 1);
 }
 
 #[test]
-fn a_block_comes_and_goes_until_it_has_ended() {
+fn block_can_be_toggled_until_removed() {
     let mut network = network(&scenario());
     let (cut, clog) = (BlockId(0), BlockId(1));
     network.block(cut, &[(0, 1)], false);
@@ -117,7 +117,7 @@ fn messages_without_priority_are_delayed_and_priorities_change() {
 }
 
 #[test]
-fn a_link_holds_as_many_as_it_may_while_the_safety_phase_lasts() {
+fn queue_limit_applies_only_in_the_safety_phase() {
     let mut scenario = scenario();
     scenario.network.queue = 2;
     let mut network = network(&scenario);
@@ -126,7 +126,7 @@ fn a_link_holds_as_many_as_it_may_while_the_safety_phase_lasts() {
     assert_eq!([send(&mut network), send(&mut network), send(&mut network)], [false, false, true]);
     network.arrived(0, 1);
     assert_eq!([send(&mut network), send(&mut network)], [false, true]);
-    network.heal_for_ever([NodeId(2)].into_iter().collect());
+    network.heal_permanently([NodeId(2)].into_iter().collect());
     assert!(!send(&mut network), "even on a link that was not healed");
     assert_eq!((counters.get(Counter::MessagesOverflowed), counters.get(Counter::MessagesDropped)), (2, 0));
 }
@@ -135,7 +135,7 @@ fn a_link_holds_as_many_as_it_may_while_the_safety_phase_lasts() {
 fn the_first_matching_override_decides_and_counts_its_matches() {
     let mut scenario = scenario();
     let rule = |nth, effect| Override::Message {
-        from: Some(End::Node(NodeId(0))),
+        from: Some(Endpoint::Node(NodeId(0))),
         to: None,
         kind: Some(MessageKind::Accept),
         view: None,
@@ -153,7 +153,7 @@ fn the_first_matching_override_decides_and_counts_its_matches() {
 }
 
 #[test]
-fn a_link_holds_so_many_messages_and_no_more() {
+fn full_link_queue_drops_messages() {
     let mut network = network(&scenario());
     for index in 0..u64::from(QUEUE_MAX) {
         assert_eq!(send(&mut network, 0, (0, 1), index).len(), 1);

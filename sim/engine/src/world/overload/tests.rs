@@ -1,4 +1,5 @@
-//! Each oracle fires. A healthy run stops in the middle, and the test goes on as a faulty cluster would.
+//! Tests that each overload oracle fires. A healthy run stops in the middle, and the test then imitates a faulty
+//! cluster.
 
 use super::*;
 use bytes::Bytes;
@@ -15,12 +16,12 @@ fn loaded() -> World {
     world
 }
 
-fn found(world: &World) -> Option<Oracle> {
+fn violated_oracle(world: &World) -> Option<Oracle> {
     world.outcome.violation.as_ref().map(|violation| violation.oracle)
 }
 
 /// Lets time pass while the members do nothing. `each` runs before each sample.
-fn stand_still(world: &mut World, timeouts: u64, mut each: impl FnMut(&mut World)) {
+fn advance_idle(world: &mut World, timeouts: u64, mut each: impl FnMut(&mut World)) {
     for _ in 0..timeouts * SAMPLES {
         let next = world.now() + Span(world.timeouts(1).0 / SAMPLES);
         while world.queue.take(next).is_some() {}
@@ -30,12 +31,12 @@ fn stand_still(world: &mut World, timeouts: u64, mut each: impl FnMut(&mut World
     }
 }
 
-/// A proposal of always the same request. Batches with different times differ.
+/// A proposal of one fixed request. Batches with different times differ.
 fn accept(time: u64) -> PeerMessage {
     let (session, payload) = (SessionId { index: Index(1), position: 0 }, Bytes::from(vec![0; 20_000]));
     let mut batch = BatchBuilder::default();
     batch.push(&Command::Request { session, sequence: Sequence(9), acked: Sequence(0), payload });
-    let batch = batch.finish(Stamp::of_nobody(Time(time)));
+    let batch = batch.finish(Stamp::without_leader(Time(time)));
     PeerMessage::Accept { view: View::ZERO, index: Index(9), batch, commit_index: Index::ZERO, coordinator: N0 }
 }
 
@@ -46,8 +47,8 @@ fn an_election_is_a_violation_unless_a_member_has_crashed() {
         if crashes {
             world.crash(N1, false, None);
         }
-        world.verify_note(N0, &Note::Candidate { view: View { round: 9, node: N0 } });
-        assert_eq!(found(&world), verdict);
+        world.check_overload_note(N0, &Note::Candidate { view: View { round: 9, node: N0 } });
+        assert_eq!(violated_oracle(&world), verdict);
     }
 }
 
@@ -56,9 +57,9 @@ fn overload_must_use_half_of_the_bottleneck() {
     // The link moves 12,500 bytes between two samples.
     for (done, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
         let mut world = loaded();
-        world.see_load(Writes { writes: 1000, value: 2000, over: Span::secs(10) });
-        stand_still(&mut world, RAMP + MEASURED + 1, |world| world.overload.done += done);
-        assert_eq!(found(&world), verdict);
+        world.observe_load(Writes { writes: 1000, value: 2000, over: Span::secs(10) });
+        advance_idle(&mut world, RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, |world| world.overload.done += done);
+        assert_eq!(violated_oracle(&world), verdict);
     }
 }
 
@@ -66,19 +67,19 @@ fn overload_must_use_half_of_the_bottleneck() {
 fn service_must_resume_after_twice_the_time_of_the_backlog() {
     let mut world = loaded();
     // Two election timeouts at the bottleneck.
-    world.see_load(Writes { writes: 10, value: 10_000, over: Span::ZERO });
-    stand_still(&mut world, RESUMES + 3, |_| {});
-    assert_eq!(found(&world), None);
-    stand_still(&mut world, 2, |_| {});
-    assert_eq!(found(&world), Some(Oracle::Resumption));
+    world.observe_load(Writes { writes: 10, value: 10_000, over: Span::ZERO });
+    advance_idle(&mut world, RESUME_TIMEOUTS + 3, |_| {});
+    assert_eq!(violated_oracle(&world), None);
+    advance_idle(&mut world, 2, |_| {});
+    assert_eq!(violated_oracle(&world), Some(Oracle::Resumption));
 }
 
 #[test]
-fn a_request_must_not_be_logged_twice_nor_sent_again_and_again() {
+fn detects_duplicate_logging_and_excessive_resends() {
     let after = |times: &[u64]| {
         let mut world = loaded();
         times.iter().for_each(|time| world.check_traffic(N0, N1, &accept(*time)));
-        found(&world)
+        violated_oracle(&world)
     };
     assert_eq!(after(&[1, 1]), None);
     assert_eq!(after(&[1, 2]), Some(Oracle::Amplification));
@@ -89,6 +90,6 @@ fn a_request_must_not_be_logged_twice_nor_sent_again_and_again() {
 fn a_send_buffer_must_not_overflow() {
     let mut world = loaded();
     let empty = world.depart((0, 1), 60_000).unwrap();
-    assert_eq!((empty.since(world.now()).0 / 10_000_000, found(&world)), (60, None));
-    assert_eq!((world.depart((0, 1), 1), found(&world)), (None, Some(Oracle::Memory)));
+    assert_eq!((empty.since(world.now()).0 / 10_000_000, violated_oracle(&world)), (60, None));
+    assert_eq!((world.depart((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
 }

@@ -1,11 +1,11 @@
-//! Tables of everything the search has met: members, messages, sets of messages, and the results of steps.
+//! Interning tables of the search: members, messages, sets of messages, and the results of steps.
 //!
 //! A cluster has many states, but its members have few: most steps repeat one that another path has taken. So each is
-//! computed once, and a state of the cluster is a handful of numbers. They are given in a fixed order, which does not
-//! depend on threads.
+//! computed once, and a state of the cluster is a few ids. Ids are assigned in a fixed order, which does not depend on
+//! threads.
 
 use super::{
-    member::{Event, ExploredMember, Surroundings},
+    member::{Environment, Event, ExploredMember},
     setup::Setup,
 };
 use crate::{
@@ -19,19 +19,19 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A member's requests for missing entries are lost from this number on. Each has a new number, so the states would
-/// never end. Those of later epochs have far higher numbers.
+/// Fetch requests are dropped from this number on. Each has a new number, so the state space would be infinite
+/// otherwise. Fetches of later epochs have far higher numbers.
 pub const FETCHES_MAX: u64 = 4;
 
 /// A number for each hash or key. Nothing depends on their order.
 #[expect(clippy::disallowed_types, reason = "tables of millions of entries, in which only single keys are looked up")]
-pub type Table<V> = std::collections::HashMap<u64, V, BuildHasherDefault<Scatter>>;
+pub type Table<V> = std::collections::HashMap<u64, V, BuildHasherDefault<WordHasher>>;
 
 /// Keys are hashes or packed numbers; one multiplication spreads them.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Scatter(u64);
+pub struct WordHasher(u64);
 
-impl Hasher for Scatter {
+impl Hasher for WordHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -46,19 +46,19 @@ impl Hasher for Scatter {
 
 /// The part of a member that decides which events are possible.
 #[derive(Clone, Copy, Debug)]
-pub struct Brief {
+pub struct MemberSummary {
     pub restarts: u8,
     /// The position of the next view that it may open, in [`Setup::views`].
     pub next_view: Option<u8>,
-    /// It became a candidate in a view that is not within the bounds.
-    pub strays: bool,
+    /// The member became a candidate in a view outside the bounds.
+    pub out_of_bounds: bool,
     /// Disk operations are in progress.
     pub writes: bool,
     /// A client's write would get an index within the bounds.
-    pub takes: bool,
+    pub accepts_write: bool,
     pub leads: bool,
     /// No crash will follow.
-    pub calm: bool,
+    pub crash_free: bool,
     pub promised: View,
 }
 
@@ -72,13 +72,13 @@ pub struct Message {
 
 /// The part of a message that decides how the search handles it.
 #[derive(Clone, Copy, Debug)]
-struct Topic {
+struct MessageHeader {
     to: u8,
     kind: MessageKind,
     view: Option<View>,
 }
 
-/// The messages sent so far that may still do something. Each may arrive at any time, any number of times, or never.
+/// The messages sent so far that may still have an effect. Each may arrive at any time, any number of times, or never.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Pool {
     /// In ascending order.
@@ -87,7 +87,7 @@ pub struct Pool {
 
 /// A possible result of a step.
 #[derive(Clone, Debug)]
-pub struct Outcome {
+pub struct StepOutcome {
     pub next: u32,
     /// In ascending order.
     pub sent: Box<[u32]>,
@@ -96,19 +96,19 @@ pub struct Outcome {
     pub needs_check: bool,
 }
 
-/// An event as a number. See [`Known::event`].
+/// An event as a number. See [`Tables::event`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Code(pub u32);
+pub struct EventCode(pub u32);
 
-impl Code {
-    pub const REQUEST: Code = Code(u32::MAX);
-    pub const SYNC: Code = Code(u32::MAX - 1);
+impl EventCode {
+    pub const REQUEST: EventCode = EventCode(u32::MAX);
+    pub const SYNC: EventCode = EventCode(u32::MAX - 1);
     const CRASH: u32 = u32::MAX - 3;
-    const STAND: u32 = u32::MAX - 0xff;
+    const CAMPAIGN: u32 = u32::MAX - 0xff;
     const RESTARTED: u32 = u32::MAX - 0xffff;
 
-    pub fn receive(message: u32, late: bool) -> Code {
-        Code(message * 2 + u32::from(late))
+    pub fn receive(message: u32, late: bool) -> EventCode {
+        EventCode(message * 2 + u32::from(late))
     }
 
     /// The message that arrives in this step.
@@ -116,40 +116,40 @@ impl Code {
         self.0 / 2
     }
 
-    pub fn crash(last: bool) -> Code {
-        Code(Self::CRASH + u32::from(last))
+    pub fn crash(last: bool) -> EventCode {
+        EventCode(Self::CRASH + u32::from(last))
     }
 
     /// Opens the view at this index in [`Setup::views`].
-    pub fn stand(view: u8) -> Code {
-        Code(Self::STAND + u32::from(view))
+    pub fn campaign(view: u8) -> EventCode {
+        EventCode(Self::CAMPAIGN + u32::from(view))
     }
 
-    pub fn restarted(peer: usize, restarts: u8, last: bool) -> Code {
-        Code(Self::RESTARTED + (u32::from(restarts) << 4 | (peer as u32) << 1 | u32::from(last)))
+    pub fn restarted(peer: usize, restarts: u8, last: bool) -> EventCode {
+        EventCode(Self::RESTARTED + (u32::from(restarts) << 4 | (peer as u32) << 1 | u32::from(last)))
     }
 }
 
 /// A step whose result is not known yet: a member and a code.
 pub type Key = u64;
 
-pub fn key(member: u32, code: Code) -> Key {
+pub fn key(member: u32, code: EventCode) -> Key {
     u64::from(member) << 32 | u64::from(code.0)
 }
 
 #[derive(Default)]
-pub struct Known {
+pub struct Tables {
     pub views: Vec<View>,
     pub members: Vec<ExploredMember>,
-    pub briefs: Vec<Brief>,
+    pub summaries: Vec<MemberSummary>,
     member_ids: Table<u32>,
     pub messages: Vec<Message>,
     /// In the order of `messages`.
-    topics: Vec<Topic>,
+    headers: Vec<MessageHeader>,
     message_ids: Table<u32>,
     pub pools: Vec<Pool>,
     pool_ids: Table<u32>,
-    outcomes: Vec<Outcome>,
+    outcomes: Vec<StepOutcome>,
     /// The first outcome, and how many there are.
     steps: Table<(u32, u32)>,
 }
@@ -161,30 +161,32 @@ pub struct Computed {
     pub sent: Vec<(u64, Message)>,
 }
 
-impl Known {
-    /// The result of a step, if it is known.
-    pub fn step(&self, member: u32, code: Code) -> Option<&[Outcome]> {
+impl Tables {
+    /// The result of a step, if it is tables.
+    pub fn step(&self, member: u32, code: EventCode) -> Option<&[StepOutcome]> {
         self.step_of(key(member, code))
     }
 
-    pub fn step_of(&self, key: Key) -> Option<&[Outcome]> {
+    pub fn step_of(&self, key: Key) -> Option<&[StepOutcome]> {
         let (first, count) = *self.steps.get(&key)?;
         Some(&self.outcomes[first as usize..(first + count) as usize])
     }
 
     /// The event that a code stands for.
-    pub fn event(&self, code: Code) -> Event {
+    pub fn event(&self, code: EventCode) -> Event {
         match code {
-            Code::REQUEST => Event::Request,
-            Code::SYNC => Event::Sync,
-            Code(code) if code >= Code::CRASH => Event::Crash { last: code > Code::CRASH },
-            Code(code) if code >= Code::STAND => Event::Stand { view: self.views[(code - Code::STAND) as usize] },
-            Code(code) if code >= Code::RESTARTED => {
-                let code = code - Code::RESTARTED;
+            EventCode::REQUEST => Event::Request,
+            EventCode::SYNC => Event::Sync,
+            EventCode(code) if code >= EventCode::CRASH => Event::Crash { last: code > EventCode::CRASH },
+            EventCode(code) if code >= EventCode::CAMPAIGN => {
+                Event::Campaign { view: self.views[(code - EventCode::CAMPAIGN) as usize] }
+            }
+            EventCode(code) if code >= EventCode::RESTARTED => {
+                let code = code - EventCode::RESTARTED;
                 let incarnation = Incarnation(u64::from(code >> 4) + 1);
                 Event::Restarted { peer: NodeId((code >> 1 & 7) as u8), incarnation, last: code & 1 == 1 }
             }
-            Code(code) => {
+            EventCode(code) => {
                 let Message { from, message, .. } = self.messages[(code / 2) as usize].clone();
                 if code % 2 == 0 { Event::Receive { from, message } } else { Event::ReceiveLate { from, message } }
             }
@@ -192,16 +194,16 @@ impl Known {
     }
 
     /// Computes a step. Panics of the core become findings.
-    pub fn compute(&self, key: Key, around: &Surroundings) -> Vec<Computed> {
-        self.results(&self.members[(key >> 32) as usize], Code(key as u32), around)
+    pub fn compute(&self, key: Key, env: &Environment) -> Vec<Computed> {
+        self.results(&self.members[(key >> 32) as usize], EventCode(key as u32), env)
     }
 
-    /// What a member does after an event.
-    pub fn results(&self, member: &ExploredMember, code: Code, around: &Surroundings) -> Vec<Computed> {
-        let results = member.after_guarded(&self.event(code), around);
+    /// The possible results of an event at a member.
+    pub fn results(&self, member: &ExploredMember, code: EventCode, env: &Environment) -> Vec<Computed> {
+        let results = member.after_guarded(&self.event(code), env);
         let computed = |(next, sent): (ExploredMember, Vec<(NodeId, PeerMessage)>)| {
             let from = next.id();
-            let sent = sent.into_iter().map(|(to, message)| Message { from, to, message }.normal());
+            let sent = sent.into_iter().map(|(to, message)| Message { from, to, message }.normalized());
             let sent = sent.filter(Message::is_explored);
             let sent = sent.map(|message| (xxh3_64(format!("{message:?}").as_bytes()), message));
             Computed { canonical_form: next.hash(), sent: sent.collect(), member: next }
@@ -209,7 +211,8 @@ impl Known {
         results.into_iter().map(computed).collect()
     }
 
-    /// Enters the results of a step. Returns the members that were known already, each with the one known before.
+    /// Stores the results of a step. Calls `merged` for each resulting member that equals a known one, with that one's
+    /// id.
     pub fn enter(
         &mut self,
         key: Key,
@@ -234,7 +237,7 @@ impl Known {
                 }
                 None => self.member(canonical_form, member, setup),
             };
-            self.outcomes.push(Outcome { next, sent: sent.into(), needs_check });
+            self.outcomes.push(StepOutcome { next, sent: sent.into(), needs_check });
         }
         self.steps.insert(key, (first, self.outcomes.len() as u32 - first));
     }
@@ -245,15 +248,17 @@ impl Known {
         let promised = member.promised();
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
         // The leader at the end of an epoch opens the first round of the next one by itself.
-        let is_renewal = member.opened.epoch() > Epoch::ZERO && member.opened.round_within() == 1;
-        self.briefs.push(Brief {
+        let is_renewal = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_within() == 1;
+        self.summaries.push(MemberSummary {
             restarts: (member.incarnation().0 - 1) as u8,
             next_view: self.views.iter().position(is_next).map(|position| position as u8),
-            strays: member.opened > View::ZERO && !is_renewal && !self.views.contains(&member.opened),
+            out_of_bounds: member.candidate_view > View::ZERO
+                && !is_renewal
+                && !self.views.contains(&member.candidate_view),
             writes: member.is_writing(),
-            takes: member.open && !member.has_queue() && member.last().0 < u64::from(setup.indexes),
+            accepts_write: member.open && !member.has_queue() && member.last().0 < u64::from(setup.indexes),
             leads: member.leads,
-            calm: member.is_calm(),
+            crash_free: member.is_crash_free(),
             promised,
         });
         self.members.push(member);
@@ -262,10 +267,10 @@ impl Known {
     }
 
     fn message(&mut self, hash: u64, message: Message) -> u32 {
-        let (messages, topics) = (&mut self.messages, &mut self.topics);
+        let (messages, headers) = (&mut self.messages, &mut self.headers);
         *self.message_ids.entry(hash).or_insert_with(|| {
             let Subject { kind, view, .. } = Subject::of(&message.message);
-            topics.push(Topic { to: message.to.0, kind, view });
+            headers.push(MessageHeader { to: message.to.0, kind, view });
             messages.push(message);
             messages.len() as u32 - 1
         })
@@ -285,14 +290,14 @@ impl Known {
         self.pool_ids.get(&hash).copied()
     }
 
-    /// For each member, those that follow from it in one step.
-    pub fn follows(&self) -> BTreeMap<u32, BTreeSet<u32>> {
-        let mut follows: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
+    /// The successors of each member after one step.
+    pub fn successors(&self) -> BTreeMap<u32, BTreeSet<u32>> {
+        let mut successors: BTreeMap<u32, BTreeSet<u32>> = BTreeMap::new();
         for (key, (first, count)) in &self.steps {
             let outcomes = &self.outcomes[*first as usize..(first + count) as usize];
-            follows.entry((key >> 32) as u32).or_default().extend(outcomes.iter().map(|outcome| outcome.next));
+            successors.entry((key >> 32) as u32).or_default().extend(outcomes.iter().map(|outcome| outcome.next));
         }
-        follows
+        successors
     }
 
     /// The number of steps computed.
@@ -302,26 +307,26 @@ impl Known {
 
     /// The step in which a member receives a message. A leader that still hears its followers would not answer a higher
     /// `Prepare`, but open a view of its own. So it has lost them.
-    pub fn receive(&self, member: u32, message: u32) -> Code {
-        let (brief, topic) = (&self.briefs[member as usize], &self.topics[message as usize]);
-        let is_higher = topic.view.is_some_and(|view| view > brief.promised);
-        Code::receive(message, brief.leads && topic.kind == MessageKind::Prepare && is_higher)
+    pub fn receive(&self, member: u32, message: u32) -> EventCode {
+        let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
+        let is_higher = header.view.is_some_and(|view| view > summary.promised);
+        EventCode::receive(message, summary.leads && header.kind == MessageKind::Prepare && is_higher)
     }
 
     pub fn kind(&self, message: u32) -> MessageKind {
-        self.topics[message as usize].kind
+        self.headers[message as usize].kind
     }
 
-    /// Whether a message is about something that is over for ever at a member that has promised `view`.
-    pub fn is_over(&self, message: u32, view: View) -> bool {
-        let Topic { kind, view: about, .. } = self.topics[message as usize];
+    /// Whether a message is permanently obsolete at a member that has promised `view`.
+    pub fn is_obsolete(&self, message: u32, view: View) -> bool {
+        let MessageHeader { kind, view: about, .. } = self.headers[message as usize];
         let of_view = matches!(kind, MessageKind::Promise | MessageKind::Accepted);
         about.is_some_and(|about| about < view || about == view && of_view)
     }
 
     /// The receiver of a message, as an index in lists of members.
     pub fn receiver(&self, message: u32) -> usize {
-        usize::from(self.topics[message as usize].to)
+        usize::from(self.headers[message as usize].to)
     }
 }
 
@@ -331,21 +336,21 @@ impl Pool {
     }
 }
 
-/// Does not depend on the order.
+/// A hash of a set of messages, independent of their order.
 pub fn pool_hash(messages: &[u32]) -> u64 {
     messages.iter().fold(0, |hash, message| hash.wrapping_add(mix(u64::from(*message) + 1)))
 }
 
 impl Message {
     /// Removes the round of a heartbeat. Only its acknowledgement would repeat it, and those are not explored.
-    pub fn normal(mut self) -> Self {
+    pub fn normalized(mut self) -> Self {
         if let PeerMessage::Heartbeat { round, .. } = &mut self.message {
             *round = 1;
         }
         self
     }
 
-    /// Whether the search decides when it arrives. Other messages are delivered at once, or left out.
+    /// Whether the search schedules this message. Other messages are delivered at once, or dropped.
     pub fn is_explored(&self) -> bool {
         match &self.message {
             PeerMessage::Hello(_)

@@ -1,4 +1,4 @@
-//! The rule that the top modules of a crate do not import each other in a circle.
+//! The rule that the top modules of a crate have no import cycle.
 
 use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// For each top module, the others that it uses.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Without a circle, a reader can understand the modules of a crate one after the other. Tests do not count.
-pub fn import_circles(tree: &Tree) -> Vec<String> {
+/// Without a cycle, a reader can understand the modules of a crate one after the other. Tests do not count.
+pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (root, text) in tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs")) {
         let source = &root[..=root.rfind('/').expect("it is in a folder")];
         let imports = imports(tree, source, text);
-        let circles = imports.keys().filter_map(|module| shortest_circle(&imports, module));
-        // Of all modules that reach each other, the first one always passes this filter.
-        let circles = circles.filter(|circle| circle.iter().min() == circle.first());
-        problems.extend(circles.map(|circle| format!("{source}: import circle {}", circle.join(" -> "))));
+        let cycles = imports.keys().filter_map(|module| shortest_cycle(&imports, module));
+        // Reports each cycle once, at its first module.
+        let cycles = cycles.filter(|cycle| cycle.iter().min() == cycle.first());
+        problems.extend(cycles.map(|cycle| format!("{source}: import circle {}", cycle.join(" -> "))));
     }
     problems
 }
@@ -86,8 +86,8 @@ fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     names
 }
 
-/// The modules from `start` back to `start`, if there is such a way.
-fn shortest_circle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a str>> {
+/// The shortest import cycle through `start`, if there is one.
+fn shortest_cycle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a str>> {
     let (mut paths, mut seen) = (VecDeque::from([vec![start]]), BTreeSet::new());
     while let Some(path) = paths.pop_front() {
         for next in imports.get(path[path.len() - 1]).into_iter().flatten().filter(|next| seen.insert(**next)) {
@@ -102,13 +102,13 @@ fn shortest_circle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a 
 }
 
 #[test]
-fn circles_are_found_through_groups_parents_and_exports() {
-    let tree = Tree::made_up(&[
+fn cycles_are_found_through_groups_parents_and_exports() {
+    let tree = Tree::synthetic(&[
         ("x/src/lib.rs", "mod a;\nmod b;\nmod c;\npub use a::{A, inner::Inner};\n"),
         ("x/src/a.rs", "use crate::{d::{c, e}, b::B};\n// crate::c\n#[cfg(test)]\nmod tests { use crate::c; }\n"),
         ("x/src/b/deep.rs", "use super::a;\nfn f() { super::super::c::f() }\n"),
         ("x/src/c/mod.rs", "use super::Inner;\n"),
         ("x/src/c/tests.rs", "use crate::b;\n"),
     ]);
-    assert_eq!(import_circles(&tree), ["x/src/: import circle a -> b -> c -> a"]);
+    assert_eq!(import_cycles(&tree), ["x/src/: import circle a -> b -> c -> a"]);
 }

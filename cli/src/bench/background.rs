@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use iosdb_client::driver::{Completion, Driver, DriverOptions, WatchEvent};
 use iosdb_core::{
     LeaseId, Revision, Span, Time,
-    client::{Ask, ClientOptions, OperationId, Outcome},
+    client::{ClientOptions, ExecutionMode, OperationId, Outcome},
 };
 use iosdb_store::{Attach, Event, Keys, List, Operation, Put, Watch, encode, encode_list};
 use std::{
@@ -22,51 +22,55 @@ use std::{
 /// Sessions and connections of this client.
 const CONNECTIONS: usize = 10;
 /// Leases are refreshed in this interval, and live twice as long.
-const REFRESH: Span = Span::secs(3);
+const REFRESH_INTERVAL: Span = Span::secs(3);
 /// Leases in one refresh request.
-const REFRESHED_TOGETHER: usize = 1000;
+const REFRESH_BATCH: usize = 1000;
 /// Requests in flight during the preparation.
-const IN_FLIGHT: usize = 512;
+const IN_FLIGHT_MAX: usize = 512;
 const TIMEOUT: Span = Span::secs(20);
 
 /// The watches and leases to hold during the measurement.
 #[derive(Clone, Copy, Debug)]
-pub struct Beside {
+pub struct BackgroundLoad {
     pub watches: u32,
-    /// If set, all watches watch one key, which is written this many times per second. Otherwise each watches a key of
-    /// its own, which nobody writes.
+    /// If set, all watches watch one key, which is written this many times per second. Otherwise each watches its own
+    /// key, which is never written.
     pub watched_rate: Option<u64>,
     pub leases: u32,
     /// From this time after the start on, leases are no longer refreshed.
     pub refreshes_for: Span,
 }
 
-/// The results for these watches.
-pub struct Happened {
+/// The results of the background load.
+pub struct BackgroundResult {
     pub watches: u32,
     pub leases: u32,
     /// The time from the answer to a write until its event has arrived, in nanoseconds.
-    pub lateness: Histogram<u64>,
+    pub event_latency: Histogram<u64>,
     /// Events of answered writes that did not arrive.
     pub missing: u64,
 }
 
-/// The client's thread.
-pub struct Client {
-    thread: JoinHandle<Result<Happened, CommandError>>,
+/// A handle to the thread that runs the background load.
+pub struct BackgroundClient {
+    thread: JoinHandle<Result<BackgroundResult, CommandError>>,
     stop: Arc<AtomicBool>,
 }
 
-impl Client {
+impl BackgroundClient {
     /// Returns when all watches and leases exist.
-    pub fn start(beside: Beside, endpoints: &[String], client: &ClientOptions) -> Result<Self, CommandError> {
+    pub fn start(
+        background: BackgroundLoad,
+        endpoints: &[String],
+        client: &ClientOptions,
+    ) -> Result<Self, CommandError> {
         let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client.clone() };
         let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, is_ready) = channel();
         let stopped = stop.clone();
         #[expect(clippy::disallowed_methods, reason = "it must not wait for the load generator")]
-        let thread = thread::spawn(move || Holder::new(beside, driver).run(&ready, &stopped));
+        let thread = thread::spawn(move || Worker::new(background, driver).run(&ready, &stopped));
         let client = Self { thread, stop };
         match is_ready.recv() {
             Ok(()) => Ok(client),
@@ -75,7 +79,7 @@ impl Client {
         }
     }
 
-    pub fn stop(self) -> Result<Happened, CommandError> {
+    pub fn stop(self) -> Result<BackgroundResult, CommandError> {
         self.stop.store(true, Ordering::Relaxed);
         self.thread
             .join()
@@ -90,8 +94,8 @@ struct Write {
     reported: u32,
 }
 
-struct Holder {
-    beside: Beside,
+struct Worker {
+    background: BackgroundLoad,
     driver: Driver,
     begin: Time,
     /// Answered writes of the watched key, by revision.
@@ -100,7 +104,7 @@ struct Holder {
     early: BTreeMap<Revision, u32>,
     /// Writes of the watched key that are not answered.
     writing: BTreeSet<OperationId>,
-    lateness: Histogram<u64>,
+    event_latency: Histogram<u64>,
 }
 
 fn key(kind: &str, number: u32) -> Vec<u8> {
@@ -111,50 +115,50 @@ fn lease(number: u32) -> LeaseId {
     LeaseId(0x6e6f_0000_0000 + u64::from(number))
 }
 
-impl Holder {
-    fn new(beside: Beside, mut driver: Driver) -> Self {
+impl Worker {
+    fn new(background: BackgroundLoad, mut driver: Driver) -> Self {
         let begin = driver.now();
         let (writes, early, writing) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
-        Self { beside, driver, begin, writes, early, writing, lateness: histogram() }
+        Self { background, driver, begin, writes, early, writing, event_latency: histogram() }
     }
 
-    fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<Happened, CommandError> {
+    fn run(mut self, ready: &Sender<()>, stop: &AtomicBool) -> Result<BackgroundResult, CommandError> {
         self.open_watches()?;
         self.grant_leases()?;
         self.begin = self.driver.now();
         // The receiver waits for this.
         let _ = ready.send(());
-        let (mut refresh_at, mut write_at) = (self.begin + REFRESH, self.begin);
+        let (mut refresh_at, mut write_at) = (self.begin + REFRESH_INTERVAL, self.begin);
         while !stop.load(Ordering::Relaxed) {
             let now = self.driver.now();
             if now >= refresh_at {
-                refresh_at = now + REFRESH;
+                refresh_at = now + REFRESH_INTERVAL;
                 self.refresh(now);
             }
-            while let Some(rate) = self.beside.watched_rate
+            while let Some(rate) = self.background.watched_rate
                 && now >= write_at
             {
                 write_at = write_at + Span(1_000_000_000 / rate);
                 let operation = self.submit(&[Operation::put(&key("watched", 0), b"value")]);
                 self.writing.insert(operation);
             }
-            let limit = if self.beside.watched_rate.is_some() { write_at } else { refresh_at };
+            let limit = if self.background.watched_rate.is_some() { write_at } else { refresh_at };
             self.turn(limit.min(now + Span::millis(100)))?;
         }
         let end = self.driver.now() + Span::secs(2);
         while self.missing() > 0 && self.driver.now() < end {
             self.turn(end)?;
         }
-        let Beside { watches, leases, .. } = self.beside;
-        Ok(Happened { watches, leases, missing: self.missing(), lateness: self.lateness })
+        let BackgroundLoad { watches, leases, .. } = self.background;
+        Ok(BackgroundResult { watches, leases, missing: self.missing(), event_latency: self.event_latency })
     }
 
     fn submit(&mut self, operations: &[Operation<'_>]) -> OperationId {
         let deadline = self.driver.now() + TIMEOUT;
-        self.driver.submit(Ask::Write, encode(operations).expect("a small request"), deadline)
+        self.driver.submit(ExecutionMode::Write, encode(operations).expect("a small request"), deadline)
     }
 
-    /// Handles what arrives until `limit` at the latest.
+    /// Handles completions and watch events, waiting until `limit` at most.
     fn turn(&mut self, limit: Time) -> Result<(), CommandError> {
         self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for events", error))?;
         let now = self.driver.now();
@@ -163,7 +167,7 @@ impl Holder {
                 && let Outcome::Done { revision, .. } = outcome
             {
                 let reported = self.early.remove(&revision).unwrap_or(0);
-                (0..reported).for_each(|_| self.lateness.saturating_record(0));
+                (0..reported).for_each(|_| self.event_latency.saturating_record(0));
                 self.writes.insert(revision, Write { answered: at, reported });
             }
         }
@@ -185,25 +189,28 @@ impl Holder {
         match self.writes.get_mut(&revision) {
             Some(write) => {
                 write.reported += 1;
-                self.lateness.saturating_record(now.since(write.answered).0);
+                self.event_latency.saturating_record(now.since(write.answered).0);
             }
             None => *self.early.entry(revision).or_default() += 1,
         }
     }
 
     fn missing(&self) -> u64 {
-        self.writes.values().map(|write| u64::from(self.beside.watches - write.reported.min(self.beside.watches))).sum()
+        self.writes
+            .values()
+            .map(|write| u64::from(self.background.watches - write.reported.min(self.background.watches)))
+            .sum()
     }
 
     fn open_watches(&mut self) -> Result<(), CommandError> {
-        // Its revision is the last one before the watches.
+        // The watches start after the revision of this write.
         let revision = self.execute(1, |_| vec![Operation::put(b"bench-watched/begin", b"")])?;
-        for number in 0..self.beside.watches {
-            let key = key("watched", if self.beside.watched_rate.is_some() { 0 } else { number });
+        for number in 0..self.background.watches {
+            let key = key("watched", if self.background.watched_rate.is_some() { 0 } else { number });
             self.driver.watch(Watch::new(Keys::One(&key)).to_bytes(), revision.next());
         }
         let mut open = 0;
-        while open < self.beside.watches {
+        while open < self.background.watches {
             let limit = self.driver.now() + TIMEOUT;
             self.driver.turn(Some(limit)).map_err(|error| CommandError::system("open watches", error))?;
             let events = std::iter::from_fn(|| self.driver.next_watch_event());
@@ -214,8 +221,8 @@ impl Holder {
 
     /// Each lease has a key.
     fn grant_leases(&mut self) -> Result<(), CommandError> {
-        let leases = self.beside.leases;
-        self.execute(leases, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH.times(2) }])?;
+        let leases = self.background.leases;
+        self.execute(leases, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;
         let keys: Vec<Vec<u8>> = (0..leases).map(|number| key("leased", number)).collect();
         self.execute(leases, |number| {
             let (key, lease) = (&keys[number as usize], Attach::To(lease(number)));
@@ -225,11 +232,11 @@ impl Holder {
     }
 
     fn refresh(&mut self, now: Time) {
-        if now.since(self.begin) >= self.beside.refreshes_for {
+        if now.since(self.begin) >= self.background.refreshes_for {
             return;
         }
-        let leases: Vec<LeaseId> = (0..self.beside.leases).map(lease).collect();
-        for leases in leases.chunks(REFRESHED_TOGETHER) {
+        let leases: Vec<LeaseId> = (0..self.background.leases).map(lease).collect();
+        for leases in leases.chunks(REFRESH_BATCH) {
             let list = encode_list(leases);
             self.submit(&[Operation::Refresh { leases: List::new(&list) }]);
         }
@@ -243,7 +250,7 @@ impl Holder {
     ) -> Result<Revision, CommandError> {
         let (mut sent, mut ended, mut last) = (0, 0, Revision(0));
         while ended < count {
-            while sent < count && ((sent - ended) as usize) < IN_FLIGHT {
+            while sent < count && ((sent - ended) as usize) < IN_FLIGHT_MAX {
                 self.submit(&request(sent));
                 sent += 1;
             }
