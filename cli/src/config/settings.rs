@@ -227,9 +227,11 @@ impl Setting {
     /// Like [`Self::set`], for the text of a variable or an argument: a TOML value, or a string without quotes.
     pub fn set_text(&self, draft: &mut Draft, text: &str) -> Result<(), String> {
         let unquoted = DeValue::String(text.into());
-        match DeValue::parse(text) {
-            Ok(value) => self.set(draft, value.get_ref()).or_else(|why| self.set(draft, &unquoted).map_err(|_| why)),
-            Err(_) => self.set(draft, &unquoted),
+        let Ok(value) = DeValue::parse(text) else { return self.set(draft, &unquoted) };
+        match (self.read)(draft, value.get_ref()) {
+            // An empty reason means the wrong type: `60` is no duration, and the error for the string says why.
+            Err(why) if why.is_empty() => self.set(draft, &unquoted),
+            _ => self.set(draft, value.get_ref()),
         }
     }
 
