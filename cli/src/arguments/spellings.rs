@@ -35,8 +35,6 @@ const TRANSLATIONS: &[(&str, &str)] = &[
     ("psetex KEY TIME VALUE", "put KEY VALUE --ttl TIMEms"),
     ("setnx", "cas --absent"),
     ("set KEY VALUE keepttl", "put KEY VALUE --lease keep"),
-    ("set KEY VALUE ex SECONDS", "put KEY VALUE --ttl SECONDS"),
-    ("setex KEY SECONDS VALUE", "put KEY VALUE --ttl SECONDS"),
     ("incrby KEY AMOUNT", "incr KEY AMOUNT"),
     ("decr KEY", "incr KEY -1"),
     ("decrby KEY AMOUNT", "incr KEY -AMOUNT"),
