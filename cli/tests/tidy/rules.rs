@@ -186,6 +186,12 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
 pub fn arrows(tree: &Tree) -> Vec<String> {
     let members = members(tree);
     let names: BTreeSet<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
+    // The page leaves out the dependencies of tests, and those that follow from others.
+    let direct = |of: &str| -> BTreeSet<&str> {
+        let manifest = members.iter().find(|(name, _)| name == of).map(|(_, manifest)| manifest);
+        let used = manifest.and_then(|manifest| manifest.get("dependencies")?.as_table());
+        names.iter().copied().filter(|name| used.is_some_and(|used| used.contains_key(*name))).collect()
+    };
     let mut problems = Vec::new();
     let mut expected = Vec::new();
     for (name, manifest) in &members {
@@ -201,8 +207,9 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
                 problems.push(format!("{from} must not depend on {to}: arrows point toward the core"));
             }
         }
-        let used: Vec<String> = used.into_iter().collect();
-        expected.push(format!("{name} -> {}", used.join(" ")).trim_end().to_string());
+        let implied: BTreeSet<&str> = direct(name).into_iter().flat_map(direct).collect();
+        let drawn: Vec<&str> = direct(name).difference(&implied).copied().collect();
+        expected.push(format!("{name} -> {}", drawn.join(" ")).trim_end().to_string());
     }
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
     let drawn: BTreeSet<String> = page
