@@ -49,6 +49,7 @@ impl Default for Limits {
 pub struct HttpRequest {
     pub id: HttpRequestId,
     pub scope: Scope,
+    pub caller: Caller,
     pub request: Request<Bytes>,
 }
 
@@ -282,16 +283,11 @@ impl Gateway {
         &mut self,
         now: Time,
         id: HttpRequestId,
+        caller: Caller,
         execution_mode: ExecutionMode,
         payload: Bytes,
         deadline: Time,
     ) {
-        let caller = match id.0 {
-            HttpOrigin::Client(stream) => {
-                self.connections.get(&stream.connection).map(|open| open.caller.clone()).unwrap_or_default()
-            }
-            HttpOrigin::ReadinessCheck(_) => Caller::ANONYMOUS,
-        };
         self.calls.execute(now, id, StoreRequest { execution_mode, caller, payload, deadline, is_urgent: false });
     }
 
@@ -465,12 +461,13 @@ impl Gateway {
                 }
             }
             Event::Request { stream, request } => {
-                self.identify(connection, request.headers().get(http::header::USER_AGENT));
+                let caller = self.identify(connection, request.headers().get(http::header::USER_AGENT));
                 *self.busy.entry(connection).or_default() += 1;
                 self.unanswered.insert(id(stream));
                 self.requests.push(HttpRequest {
                     id: HttpRequestId(HttpOrigin::Client(id(stream))),
                     scope: self.scope(connection),
+                    caller,
                     request,
                 });
             }
@@ -532,6 +529,7 @@ impl Gateway {
                     let request = Request::get("/readyz").body(Bytes::new()).expect("the path is valid");
                     self.requests.push(HttpRequest {
                         id: HttpRequestId(HttpOrigin::ReadinessCheck(check)),
+                        caller: Caller::ANONYMOUS,
                         scope: Scope::Monitoring,
                         request,
                     });

@@ -58,7 +58,7 @@ impl Router {
                 gateway.respond_to(id, command::answer(&outcome, &form).into_http());
             }
         }
-        for HttpRequest { id, scope, request } in gateway.take_requests() {
+        for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
             match pages::route(&request, scope, gateway.names(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
                 Route::Render => self.pages.push((id, request.uri().clone())),
@@ -68,7 +68,7 @@ impl Router {
                         access => access.into(),
                     };
                     self.commands.insert(id, command.form);
-                    gateway.execute(now, id, execution_mode, command.payload, now + COMMAND_TIMEOUT);
+                    gateway.execute(now, id, caller, execution_mode, command.payload, now + COMMAND_TIMEOUT);
                 }
             }
         }

@@ -41,7 +41,7 @@ fn writes_of_one_session_keep_their_callers() {
     post(&mut world, "/request", "wget");
     let request = world.gateway.take_requests().remove(0);
     let (payload, deadline) = (encode_list(&[Operation::put(b"a", b"")]).into(), world.now + Span::secs(1));
-    world.gateway.execute(world.now, request.id, ExecutionMode::Write, payload, deadline);
+    world.gateway.execute(world.now, request.id, request.caller, ExecutionMode::Write, payload, deadline);
     world.run();
     assert_eq!(world.gateway.take_outcomes().len(), 1);
 
