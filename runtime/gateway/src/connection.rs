@@ -81,6 +81,11 @@ impl Connection {
         }
     }
 
+    /// Whether the client has begun the HTTP/2 preface, and has no response yet.
+    pub fn begins_http2(&self) -> bool {
+        self.first_bytes.starts_with(HTTP2)
+    }
+
     /// Makes all possible progress without blocking.
     pub fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), Closed> {
         let opened_at = *self.opened_at.get_or_insert(now);

@@ -349,7 +349,7 @@ impl Gateway {
         self.turn_without_member(now);
     }
 
-    /// As [`Gateway::turn`], while the member is starting. Calls are refused.
+    /// As [`Gateway::turn`], while the member is starting. Calls are refused, and HTTP/2 connections are closed.
     pub fn turn_without_member(&mut self, now: Time) {
         let mut budget = DECOMPRESSED_PER_TURN;
         loop {
@@ -397,7 +397,10 @@ impl Gateway {
     fn advance(&mut self, now: Time, number: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let mut events = Vec::new();
-        let result = connection.advance(now, &mut events);
+        // A client of gRPC sends calls to every member that answers its preface, and does not repeat a refused write.
+        let is_early = connection.begins_http2() && !self.calls.has_member() && connection.scope != Scope::Monitoring;
+        let result =
+            if is_early { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
             self.compressed.insert(number);
         }

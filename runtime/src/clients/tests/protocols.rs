@@ -134,7 +134,7 @@ fn opening_member_answers_probes_and_refuses_requests() {
     fixture.clients.is_open = false;
     let waker = Waker::new(fixture.poll.registry(), Source::Waker.token()).unwrap();
     let paths = ["/livez", "/readyz", "/health", "/metrics", "/request/get/A", "/v3/kv/range"];
-    let (pages, native) = serve_meanwhile(&mut fixture.clients, &mut fixture.poll, &waker, |opening| {
+    let (pages, native, http2) = serve_meanwhile(&mut fixture.clients, &mut fixture.poll, &waker, |opening| {
         let listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         let address = listener.address().unwrap();
         opening.serve(listener, Scope::Full);
@@ -145,11 +145,12 @@ fn opening_member_answers_probes_and_refuses_requests() {
             response
         };
         let get = |path| String::from_utf8(ask(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())).unwrap();
-        (paths.map(get), ask(&frame(&ClientRequest::new(3, Body::Members))))
+        (paths.map(get), ask(&frame(&ClientRequest::new(3, Body::Members))), ask(HTTP2))
     })
     .unwrap();
     assert_eq!(pages.each_ref().map(|page| &page[9..12]), ["200", "503", "503", "503", "503", "405"]);
     assert!(pages[1].contains("not ready: opening") && pages[4].contains("not done: opening"), "{pages:?}");
     let refusal = ClientResponse::Refused { request: RequestKey::Tag(3), refusal: Refusal::NotReady };
     assert_eq!(native, frame(&refusal), "and then the connection ends");
+    assert_eq!(http2, b"", "without settings, a client of gRPC chooses another member");
 }
