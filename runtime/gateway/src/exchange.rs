@@ -22,6 +22,18 @@ pub(crate) const BODY_MAX: usize = 3 << 20;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
 
+/// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
+pub(crate) const HEADER_COUNT_MAX: usize = 100;
+
+/// Bytes that the head of a request takes in memory. HTTP/2 can send a header in one byte.
+pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
+    const ENTRY_BYTES: usize = 160;
+    let headers = head.headers.iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
+    let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let authority = head.uri.authority().map_or(0, |authority| authority.as_str().len());
+    head.method.as_str().len() + authority + target + headers.sum::<usize>()
+}
+
 /// The buffered part of the response to one request.
 #[derive(Default)]
 pub(crate) struct Exchange {
@@ -73,6 +85,12 @@ impl Exchange {
     pub fn refuse_long_body(&mut self) {
         let why = Error::with(Code::InvalidArgument, format!("a body may have at most {BODY_MAX} bytes"));
         self.respond(refusal(StatusCode::PAYLOAD_TOO_LARGE, &why));
+    }
+
+    /// Refuses a request with more than [`HEADER_COUNT_MAX`] headers.
+    pub fn refuse_many_headers(&mut self) {
+        let why = Error::with(Code::InvalidArgument, format!("a request may have at most {HEADER_COUNT_MAX} headers"));
+        self.respond(refusal(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &why));
     }
 
     /// Responds with a whole body.

@@ -6,7 +6,7 @@
 use crate::{
     browsers::Names,
     error::{self, Error},
-    exchange::{BODY_MAX, Exchange, refusal},
+    exchange::{BODY_MAX, Exchange, head_bytes, refusal},
     shared_replies::SharedReplies,
     transport::{Closed, Event, INPUT_MAX, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
@@ -43,7 +43,8 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 struct CurrentRequest {
     /// Number of requests so far.
     number: u32,
-    /// The body of a request that is still arriving.
+    /// Bytes of the head, and the body, of a request that is still arriving.
+    head_bytes: usize,
     body: Vec<u8>,
     /// A complete request that waits to be served.
     request: Option<Request<Bytes>>,
@@ -68,8 +69,10 @@ impl Service<Request<Incoming>> for Handler {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
-            *current.borrow_mut() = CurrentRequest { number, status, ..CurrentRequest::default() };
+            *current.borrow_mut() =
+                CurrentRequest { number, status, head_bytes: head_bytes(&head), ..CurrentRequest::default() };
             let is_within_limit = collect(body, &current).await?;
+            current.borrow_mut().head_bytes = 0;
             let body = std::mem::take(&mut current.borrow_mut().body).into();
             if is_within_limit {
                 let mut current = current.borrow_mut();
@@ -229,7 +232,7 @@ impl Protocol for Http1Connection {
     fn buffered_bytes(&self) -> usize {
         let current = self.current.borrow();
         let request = current.request.as_ref().map_or(0, |request| request.body().len());
-        self.pipe.unread() + current.body.len() + request + current.exchange.buffered_bytes()
+        self.pipe.unread() + current.head_bytes + current.body.len() + request + current.exchange.buffered_bytes()
     }
 
     fn stop(&mut self) {

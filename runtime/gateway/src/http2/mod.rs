@@ -38,6 +38,8 @@ use std::{
 /// Maximum number of concurrent streams on one connection. Clients queue further calls.
 const STREAMS_MAX: u32 = 2048;
 const HEADERS_MAX: u32 = 16 << 10;
+/// The memory overhead of a stream in bytes: its state here and in `h2`, and its call.
+const STREAM_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
@@ -198,7 +200,8 @@ impl Protocol for Http2Connection {
             .values()
             .map(call::Stream::buffered_bytes)
             .chain(self.plain.values().map(plain::Stream::buffered_bytes));
-        self.pipe.unread() + self.outgoing + streams.sum::<usize>()
+        let fixed = (self.calls.len() + self.plain.len()) * STREAM_BYTES;
+        self.pipe.unread() + self.outgoing + fixed + streams.sum::<usize>()
     }
 
     fn stop(&mut self) {

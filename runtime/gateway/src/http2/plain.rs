@@ -3,7 +3,7 @@
 use super::send_part;
 use crate::{
     browsers::Names,
-    exchange::{BODY_MAX, Exchange},
+    exchange::{BODY_MAX, Exchange, HEADER_COUNT_MAX, head_bytes},
     transport::Event,
 };
 use bytes::Bytes;
@@ -21,6 +21,8 @@ const DISCARDED_MAX: usize = 64 << 20;
 pub(super) struct Stream {
     /// The request with as much of its body as has arrived, until it is served.
     request: Option<Request<Vec<u8>>>,
+    /// Bytes of the head of `request`.
+    head_bytes: usize,
     /// `None` after the end of the request's body.
     body: Option<RecvStream>,
     /// Bytes of the body that have arrived.
@@ -45,8 +47,10 @@ impl Stream {
             // An error means that the client has cancelled the request, which its body reports.
             let _ = respond.send_informational(interim);
         }
-        Self {
+        let has_many_headers = head.headers.len() > HEADER_COUNT_MAX;
+        let mut stream = Self {
             is_head: head.method == Method::HEAD,
+            head_bytes: head_bytes(&head),
             request: Some(Request::from_parts(head, Vec::new())),
             body: Some(body),
             received: 0,
@@ -55,7 +59,12 @@ impl Stream {
             respond,
             reply: None,
             is_finished: false,
+        };
+        if has_many_headers {
+            (stream.request, stream.body) = (None, None);
+            stream.exchange.refuse_many_headers();
         }
+        stream
     }
 
     /// Collects the body. `has_resets` means that the client has cancelled some of its requests.
@@ -154,6 +163,7 @@ impl Stream {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.request.as_ref().map_or(0, |request| request.body().len()) + self.exchange.buffered_bytes()
+        self.request.as_ref().map_or(0, |request| self.head_bytes + request.body().len())
+            + self.exchange.buffered_bytes()
     }
 }

@@ -184,3 +184,15 @@ fn browsers_have_the_same_rules() {
     assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://10.0.0.1:2379")], PUT).0, 200);
     assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://evil.example")], PUT).0, 403);
 }
+
+#[test]
+fn headers_and_streams_count_as_memory() {
+    let mut client = Http2Client::new();
+    let _call = client.begin("POST /etcdserverpb.KV/Range", &[("content-type", "application/grpc")], "");
+    client.run();
+    assert!(client.world.gateway.memory() >= 2 << 10);
+    let _request = client.begin("POST /metrics", &[("a", "b"); 100], "");
+    client.run();
+    assert!(client.world.gateway.memory() >= 16 << 10);
+    assert_eq!(client.ask("GET /metrics", &[("a", "b"); 101], "").0, 431);
+}

@@ -55,7 +55,8 @@ fn a_body_that_is_still_arriving_counts_as_memory() {
         world.gateway.receive(ConnectionId(9), &[b' '; MIB / 16]);
         world.run();
     }
-    assert_eq!((world.gateway.memory(), memory(&world)), (MIB, 0));
+    assert!((MIB + 1..MIB + 1024).contains(&world.gateway.memory()), "the head counts too");
+    assert_eq!(memory(&world), 0);
 }
 
 #[test]
