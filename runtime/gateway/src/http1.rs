@@ -8,7 +8,7 @@ use crate::{
     error::{self, Error},
     exchange::{BODY_MAX, Exchange, head_bytes, refusal},
     shared_replies::SharedReplies,
-    transport::{Closed, Event, INPUT_MAX, Pipe, Protocol, RECEIVE_TIMEOUT},
+    transport::{Closed, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::Bytes;
 use http::{
@@ -179,7 +179,9 @@ impl Http1Connection {
             .half_close(true)
             .title_case_headers(true)
             .max_header_size(HEAD_MAX)
-            .max_buf_size(INPUT_MAX)
+            // `hyper` never shrinks its buffers. So it reads in small pieces, and does not copy responses.
+            .max_buf_size(2 * HEAD_MAX)
+            .writev(true)
             .serve_connection(pipe.clone(), Handler(current.clone()));
         Self {
             pipe,

@@ -26,6 +26,8 @@ pub(crate) const INPUT_MAX: usize = 256 << 10;
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
 /// The buffer of a longer output is freed once that is sent, because the connection may never need it again.
 const OUTPUT_RETAINED_MAX: usize = 32 << 10;
+/// The same for input, once the library has read it.
+const INPUT_RETAINED_MAX: usize = 32 << 10;
 /// The timeout for the handshake, and for receiving one request.
 pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
 
@@ -130,6 +132,8 @@ pub(crate) trait Protocol {
 #[derive(Default)]
 struct Buffers {
     input: BytesMut,
+    /// `input` has grown beyond [`INPUT_RETAINED_MAX`]. Its capacity does not show this, because reading reduces that.
+    is_input_large: bool,
     output: BytesMut,
     has_ended: bool,
 }
@@ -141,7 +145,9 @@ pub(crate) struct Pipe(Rc<RefCell<Buffers>>);
 impl Pipe {
     /// Lets `append` add received bytes.
     pub fn receive(&self, append: impl FnOnce(&mut BytesMut)) {
-        append(&mut self.0.borrow_mut().input);
+        let buffers = &mut *self.0.borrow_mut();
+        append(&mut buffers.input);
+        buffers.is_input_large |= buffers.input.len() > INPUT_RETAINED_MAX;
     }
 
     /// Received bytes that the library has not read yet.
@@ -177,6 +183,9 @@ impl Pipe {
         let length = buffers.input.len().min(room);
         take(&buffers.input[..length]);
         buffers.input.advance(length);
+        if buffers.input.is_empty() && std::mem::take(&mut buffers.is_input_large) {
+            buffers.input = BytesMut::new();
+        }
         Poll::Ready(Ok(()))
     }
 
@@ -228,5 +237,20 @@ impl Write for Pipe {
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_input_buffer_is_kept() {
+        for (length, is_kept) in [(INPUT_RETAINED_MAX, true), (1 << 20, false)] {
+            let pipe = Pipe::default();
+            pipe.receive(|input| input.resize(length, 0));
+            while pipe.read(1000, |_| {}).is_ready() {}
+            assert_eq!(pipe.0.borrow_mut().input.try_reclaim(length), is_kept);
+        }
     }
 }
