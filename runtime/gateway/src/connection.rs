@@ -2,6 +2,7 @@
 
 use crate::{
     browsers::Names,
+    exchange::{BODY_MAX, MONITORING_BODY_MAX},
     http1::Http1Connection,
     http2::Http2Connection,
     transport::{Closed, Event, Protocol, RECEIVE_TIMEOUT},
@@ -105,10 +106,11 @@ impl Connection {
         if self.first_bytes.len() < PREFACE.len() && PREFACE.starts_with(&self.first_bytes) {
             return None;
         }
+        let body_max = if self.scope == Scope::Monitoring { MONITORING_BODY_MAX } else { BODY_MAX };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2) {
-            Box::new(Http2Connection::new(opened_at, self.names.clone()))
+            Box::new(Http2Connection::new(opened_at, self.names.clone(), body_max))
         } else {
-            Box::new(Http1Connection::new(opened_at, self.names.clone()))
+            Box::new(Http1Connection::new(opened_at, self.names.clone(), body_max))
         };
         protocol.receive(&std::mem::take(&mut self.first_bytes));
         if self.has_ended {

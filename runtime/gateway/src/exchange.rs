@@ -19,6 +19,8 @@ use std::collections::VecDeque;
 
 /// Largest body of a request. In JSON, messages take a third more than [`crate::transport::MESSAGE_MAX`].
 pub(crate) const BODY_MAX: usize = 3 << 20;
+/// The same at an address for monitoring. No page needs a body, but a misdirected call is told where to go.
+pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
 
@@ -81,9 +83,9 @@ impl Exchange {
         self.parts.iter().map(|(part, _)| part.len()).sum()
     }
 
-    /// Refuses a request whose body is longer than [`BODY_MAX`].
-    pub fn refuse_long_body(&mut self) {
-        let why = Error::with(Code::InvalidArgument, format!("a body may have at most {BODY_MAX} bytes"));
+    /// Refuses a request whose body is longer than `max`.
+    pub fn refuse_long_body(&mut self, max: usize) {
+        let why = Error::with(Code::InvalidArgument, format!("a body may have at most {max} bytes"));
         self.respond(refusal(StatusCode::PAYLOAD_TOO_LARGE, &why));
     }
 

@@ -212,6 +212,11 @@ impl Gateway {
         self.connections.get_mut(&connection)?.protocol_mut()
     }
 
+    /// Whether a connection has received the complete head of a request, or the preface of HTTP/2.
+    pub fn is_identified(&self, connection: ConnectionId) -> bool {
+        self.protocol(connection).is_some_and(Protocol::is_identified)
+    }
+
     /// Whether a connection has a call or request in flight.
     pub fn is_busy(&self, connection: ConnectionId) -> bool {
         self.busy.contains_key(&connection)

@@ -6,7 +6,7 @@
 use crate::{
     browsers::Names,
     error::{self, Error},
-    exchange::{BODY_MAX, Exchange, head_bytes, refusal},
+    exchange::{Exchange, head_bytes, refusal},
     shared_replies::SharedReplies,
     transport::{Closed, Event, Pipe, Protocol, RECEIVE_TIMEOUT},
 };
@@ -56,8 +56,8 @@ struct CurrentRequest {
     is_serving: bool,
 }
 
-/// Receives the requests of a connection from `hyper`.
-struct Handler(Rc<RefCell<CurrentRequest>>);
+/// Receives the requests of a connection from `hyper`, with bodies up to this length.
+struct Handler(Rc<RefCell<CurrentRequest>>, usize);
 
 impl Service<Request<Incoming>> for Handler {
     type Response = Response<ResponseBody>;
@@ -65,20 +65,20 @@ impl Service<Request<Incoming>> for Handler {
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>>>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
-        let current = self.0.clone();
+        let (current, body_max) = (self.0.clone(), self.1);
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
             *current.borrow_mut() =
                 CurrentRequest { number, status, head_bytes: head_bytes(&head), ..CurrentRequest::default() };
-            let is_within_limit = collect(body, &current).await?;
+            let is_within_limit = collect(body, body_max, &current).await?;
             current.borrow_mut().head_bytes = 0;
             let body = std::mem::take(&mut current.borrow_mut().body).into();
             if is_within_limit {
                 let mut current = current.borrow_mut();
                 (current.request, current.is_serving) = (Some(Request::from_parts(head, body)), true);
             } else {
-                current.borrow_mut().exchange.refuse_long_body();
+                current.borrow_mut().exchange.refuse_long_body(body_max);
             }
             let respond =
                 |_: &mut Context<'_>| current.borrow_mut().exchange.head.take().map_or(Poll::Pending, Poll::Ready);
@@ -90,15 +90,15 @@ impl Service<Request<Incoming>> for Handler {
 }
 
 /// Reads the body of the current request. Returns whether that is the whole body: it may be too large.
-async fn collect(body: Incoming, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
+async fn collect(body: Incoming, max: usize, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
     let mut body = pin!(body);
-    if body.size_hint().lower() > BODY_MAX as u64 {
+    if body.size_hint().lower() > max as u64 {
         return Ok(false);
     }
     while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
         let Ok(data) = frame?.into_data() else { continue };
         let mut current = current.borrow_mut();
-        if current.body.len() + data.len() > BODY_MAX {
+        if current.body.len() + data.len() > max {
             return Ok(false);
         }
         current.body.extend_from_slice(&data);
@@ -173,7 +173,7 @@ pub(crate) struct Http1Connection {
 }
 
 impl Http1Connection {
-    pub fn new(since: Time, names: Rc<Names>) -> Self {
+    pub fn new(since: Time, names: Rc<Names>, body_max: usize) -> Self {
         let (pipe, current) = (Pipe::default(), Rc::<RefCell<CurrentRequest>>::default());
         let http = http1::Builder::new()
             .half_close(true)
@@ -182,7 +182,7 @@ impl Http1Connection {
             // `hyper` never shrinks its buffers. So it reads in small pieces, and does not copy responses.
             .max_buf_size(2 * HEAD_MAX)
             .writev(true)
-            .serve_connection(pipe.clone(), Handler(current.clone()));
+            .serve_connection(pipe.clone(), Handler(current.clone(), body_max));
         Self {
             pipe,
             http,
@@ -229,6 +229,10 @@ impl Protocol for Http1Connection {
             RequestPhase::Idle => Some(self.since + IDLE_TIMEOUT),
             RequestPhase::Serving => None,
         }
+    }
+
+    fn is_identified(&self) -> bool {
+        self.current.borrow().number > 0
     }
 
     fn buffered_bytes(&self) -> usize {

@@ -96,6 +96,9 @@ pub(crate) trait Protocol {
     /// When the connection times out if the client stays inactive.
     fn deadline(&self) -> Option<Time>;
 
+    /// Whether the head of a request has arrived. In HTTP/2 the preface is enough: a channel of gRPC may begin idle.
+    fn is_identified(&self) -> bool;
+
     /// Bytes held for this connection.
     fn buffered_bytes(&self) -> usize;
 

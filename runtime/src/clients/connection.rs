@@ -36,6 +36,8 @@ pub(super) struct Connection {
     pub(super) listener_scope: Scope,
     /// It was accepted above the limit on connections.
     pub(super) is_surplus: bool,
+    /// See [`iosdb_gateway::Gateway::is_identified`].
+    pub(super) has_http_head: bool,
     /// Its first request must arrive by this time.
     pub(super) identify_by: Time,
     /// When a request or a response last made progress.
@@ -58,6 +60,7 @@ impl Connection {
             caller: Caller::at(address),
             listener_scope,
             is_surplus: false,
+            has_http_head: false,
             identify_by: now,
             active_at: now,
             is_at_eof: false,
@@ -92,12 +95,13 @@ impl Connection {
         if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }
     }
 
-    /// Whether it is within the limit on connections, and has sent a native request or has begun an HTTP request.
+    /// Whether it is within the limit on connections, and has sent a native request or the head of an HTTP request.
     pub(super) fn is_identified(&self) -> bool {
         match &self.protocol {
             Protocol::Unknown(_) => false,
             Protocol::Native(native) => native.is_identified,
-            Protocol::Http { .. } | Protocol::Closing { .. } => !self.is_surplus,
+            Protocol::Http { .. } => self.has_http_head && !self.is_surplus,
+            Protocol::Closing { .. } => !self.is_surplus,
         }
     }
 

@@ -40,7 +40,7 @@ impl Clients {
             let (listener, scope) = &mut self.listeners[index];
             let scope = *scope;
             for (mut pipe, address) in listener.accept(now) {
-                if let Some((id, why)) = self.table.make_room(now, &self.gateway) {
+                if let Some((id, why)) = self.table.make_room(now, scope, &self.gateway) {
                     self.close(now, id, why, inputs);
                 }
                 let id = self.table.next_id();

@@ -120,6 +120,10 @@ impl Clients {
         }
         mark_readable(&mut self.readable, id, connection);
         if !matches!(connection.protocol, Protocol::Native(_)) {
+            if !connection.has_http_head && self.gateway.is_identified(id) {
+                connection.has_http_head = true;
+                self.table.identified(id, &self.gateway).map_err(|error| error.to_string())?;
+            }
             self.table.schedule(id, &self.gateway);
         }
         Ok(self.table.charge(id)?)

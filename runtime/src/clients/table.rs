@@ -3,7 +3,8 @@
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
 //! none, it is a *surplus* connection: it may ask for status, health and metrics, all else is refused as overloaded,
-//! and it is closed soon. So probes and operators are answered under any load.
+//! and it is closed soon. So probes and operators are answered under any load. The `metrics` address may be open to
+//! hosts that are not trusted, so its connections are surplus beyond a small share, and are the first to lose memory.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`].
 //! Afterwards a native one may be silent for [`ClientLimits::idle`]. The gateway has the timeouts of HTTP.
@@ -21,7 +22,7 @@ use iosdb_core::{
     ConnectionId, Span, Time,
     message::{Refusals, Utilization},
 };
-use iosdb_gateway::Gateway;
+use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{LogLimiter, Slab};
 use std::{
     cmp::Reverse,
@@ -32,6 +33,9 @@ use std::{
 
 /// Maximum number of connections above the limit. A further one replaces the oldest.
 pub(crate) const SURPLUS_MAX: usize = 64;
+/// The share of the `metrics` address in the limit on connections: an eighth, and at most this number.
+const MONITORING_MAX: usize = 64;
+const MONITORING_PART: usize = 8;
 /// A connection is evicted only after this much silence, so that it is not between two requests of a busy client.
 const EVICT_AFTER: Span = Span::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
@@ -98,6 +102,8 @@ pub(super) struct Table {
     connections: Slab<Connection>,
     /// The surplus connections, oldest first.
     surplus: VecDeque<ConnectionId>,
+    /// Number of connections at the `metrics` address that are not surplus.
+    monitoring: usize,
     /// The result of the last search for connections to evict, longest silent last.
     evictable: Vec<Reverse<(Time, ConnectionId)>>,
     next_search: Time,
@@ -119,6 +125,7 @@ impl Table {
             limits,
             connections: Slab::default(),
             surplus: VecDeque::new(),
+            monitoring: 0,
             evictable: Vec::new(),
             next_search: Time::ZERO,
             deadlines: Deadlines::default(),
@@ -159,14 +166,22 @@ impl Table {
     // ---- The number of connections.
 
     /// The connection to close before another one is inserted.
-    pub(super) fn make_room(&mut self, now: Time, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
-        if self.has_room() {
+    pub(super) fn make_room(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+        if self.has_room() && self.has_share(scope) {
             return None;
         }
-        let Some(id) = self.longest_idle(now, gateway) else {
+        self.evict(now, scope, gateway).or_else(|| {
             let oldest = self.surplus.front().filter(|_| self.surplus.len() == SURPLUS_MAX)?;
-            return Some((*oldest, "it is the oldest connection above the limit"));
-        };
+            Some((*oldest, "it is the oldest connection above the limit"))
+        })
+    }
+
+    /// An idle connection to close, if that admits one in `scope`.
+    fn evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+        if self.has_room() || !self.has_share(scope) {
+            return None;
+        }
+        let id = self.longest_idle(now, gateway)?;
         self.evicted.inc();
         if let Some(suppressed) = self.eviction_log.record(now) {
             let limit = self.limits.connections;
@@ -177,6 +192,12 @@ impl Table {
 
     fn has_room(&self) -> bool {
         self.connections.len() - self.surplus.len() < self.limits.connections
+    }
+
+    /// Whether the addresses with this scope are below their share of the connections.
+    fn has_share(&self, scope: Scope) -> bool {
+        scope != Scope::Monitoring
+            || self.monitoring < (self.limits.connections / MONITORING_PART).clamp(1, MONITORING_MAX)
     }
 
     /// A native connection is never evicted: it may be silent while it waits for a watch or a lock.
@@ -206,9 +227,14 @@ impl Table {
     pub(super) fn insert(&mut self, now: Time, mut connection: Connection) {
         let id = self.next_id();
         connection.identify_by = now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
-        connection.is_surplus = !self.has_room();
+        let is_full = !self.has_room();
+        connection.is_surplus = is_full || !self.has_share(connection.listener_scope);
         if connection.is_surplus {
             self.surplus.push_back(id);
+        } else {
+            self.monitoring += usize::from(connection.listener_scope == Scope::Monitoring);
+        }
+        if is_full {
             self.refusals.connections += 1;
             if let Some(suppressed) = self.refusal_log.record(now) {
                 let (address, limit) = (connection.address, self.limits.connections);
@@ -221,9 +247,12 @@ impl Table {
 
     /// Makes a surplus connection an ordinary one if there is room now. Returns whether it did.
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
-        let may_promote = !self.surplus.is_empty() && self.has_room();
+        let may_promote = !self.surplus.is_empty()
+            && self.has_room()
+            && self.get(id).is_some_and(|it| self.has_share(it.listener_scope));
         let Some(connection) = self.get_mut(id).filter(|it| may_promote && it.is_surplus) else { return false };
         connection.is_surplus = false;
+        self.monitoring += usize::from(connection.listener_scope == Scope::Monitoring);
         self.surplus.retain(|other| *other != id);
         true
     }
@@ -235,6 +264,8 @@ impl Table {
         self.deadlines.set(id, None);
         if connection.is_surplus {
             self.surplus.retain(|other| *other != id);
+        } else {
+            self.monitoring -= usize::from(connection.listener_scope == Scope::Monitoring);
         }
         Some(connection)
     }
@@ -313,11 +344,13 @@ impl Table {
             return Vec::new();
         }
         let in_gateway = gateway.memory_by_connection();
-        let held = self.iter().map(|(id, it)| (it.charged.0 + in_gateway.get(&id).unwrap_or(&0), id));
-        let mut held: BinaryHeap<_> = held.filter(|(bytes, _)| *bytes > 0).collect();
+        let held = self.iter().map(|(id, it)| {
+            (it.listener_scope == Scope::Monitoring, it.charged.0 + in_gateway.get(&id).unwrap_or(&0), id)
+        });
+        let mut held: BinaryHeap<_> = held.filter(|(_, bytes, _)| *bytes > 0).collect();
         let mut largest = Vec::new();
         while excess > 0
-            && let Some((bytes, id)) = held.pop()
+            && let Some((_, bytes, id)) = held.pop()
         {
             excess = excess.saturating_sub(bytes);
             largest.push(id);

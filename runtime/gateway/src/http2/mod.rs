@@ -60,6 +60,7 @@ pub(crate) struct Http2Connection {
     filter: authority::Filter,
     phase: ConnectionPhase,
     names: Rc<Names>,
+    body_max: usize,
     calls: BTreeMap<u32, call::Stream>,
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that may still wait inside `h2`.
@@ -75,7 +76,7 @@ pub(crate) struct Http2Connection {
 }
 
 impl Http2Connection {
-    pub fn new(since: Time, names: Rc<Names>) -> Self {
+    pub fn new(since: Time, names: Rc<Names>, body_max: usize) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
@@ -92,6 +93,7 @@ impl Http2Connection {
             filter,
             phase,
             names,
+            body_max,
             calls: BTreeMap::new(),
             plain: BTreeMap::new(),
             outgoing: 0,
@@ -112,7 +114,7 @@ impl Http2Connection {
             if call::is_grpc(&request) {
                 self.calls.insert(number, call::Stream::open(number, request, respond, events));
             } else {
-                self.plain.insert(number, plain::Stream::new(request, respond));
+                self.plain.insert(number, plain::Stream::new(request, respond, self.body_max));
             }
             is_accepting = true;
         }
@@ -192,6 +194,10 @@ impl Protocol for Http2Connection {
             (ConnectionPhase::Open(_), Some(retired_at)) => Some(retired_at + RECEIVE_TIMEOUT),
             (ConnectionPhase::Open(_), None) => self.is_idle.then_some(self.last_progress_at + IDLE_TIMEOUT),
         }
+    }
+
+    fn is_identified(&self) -> bool {
+        matches!(self.phase, ConnectionPhase::Open(_))
     }
 
     fn buffered_bytes(&self) -> usize {

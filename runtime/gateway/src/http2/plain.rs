@@ -3,7 +3,7 @@
 use super::send_part;
 use crate::{
     browsers::Names,
-    exchange::{BODY_MAX, Exchange, HEADER_COUNT_MAX, head_bytes},
+    exchange::{Exchange, HEADER_COUNT_MAX, head_bytes},
     transport::Event,
 };
 use bytes::Bytes;
@@ -27,6 +27,7 @@ pub(super) struct Stream {
     body: Option<RecvStream>,
     /// Bytes of the body that have arrived.
     received: usize,
+    body_max: usize,
     /// The response has no body, because the method is HEAD.
     is_head: bool,
     /// The driver answers the request, so it starts no call.
@@ -39,7 +40,7 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub fn new(request: Request<RecvStream>, mut respond: SendResponse<Bytes>) -> Self {
+    pub fn new(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, body_max: usize) -> Self {
         let (head, body) = request.into_parts();
         if head.headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
             let mut interim = Response::new(());
@@ -54,6 +55,7 @@ impl Stream {
             request: Some(Request::from_parts(head, Vec::new())),
             body: Some(body),
             received: 0,
+            body_max,
             is_for_driver: false,
             exchange: Exchange::default(),
             respond,
@@ -76,7 +78,7 @@ impl Stream {
                     // An error means that the stream has ended, which the next poll reports.
                     let _ = body.flow_control().release_capacity(data.len());
                     self.received += data.len();
-                    if self.received <= BODY_MAX {
+                    if self.received <= self.body_max {
                         request.body_mut().extend_from_slice(&data);
                     } else if self.received > DISCARDED_MAX {
                         self.body = None;
@@ -86,8 +88,8 @@ impl Stream {
                 Poll::Ready(None) => self.body = None,
             }
         }
-        if self.received > BODY_MAX && self.request.take().is_some() {
-            self.exchange.refuse_long_body();
+        if self.received > self.body_max && self.request.take().is_some() {
+            self.exchange.refuse_long_body(self.body_max);
         }
         // A request that is cancelled before it is served must have no effect: a part of its body may be missing.
         if (has_resets || self.request.is_some()) && self.is_reset(context) {

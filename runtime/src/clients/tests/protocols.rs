@@ -154,3 +154,42 @@ fn opening_member_answers_probes_and_refuses_requests() {
     assert_eq!(native, frame(&refusal), "and then the connection ends");
     assert_eq!(http2, b"", "without settings, a client of gRPC chooses another member");
 }
+
+#[test]
+fn metrics_address_has_a_small_share_of_the_connections() {
+    let mut fixture = Fixture::new(8);
+    let client_address = fixture.address;
+    fixture.listen(Scope::Monitoring);
+    let _crowd = [(); 8].map(|()| fixture.exchange(HTTP2, 99));
+    assert_eq!(fixture.get("/livez").0, 200);
+    assert_eq!(&fixture.ask("POST /metrics HTTP/1.0\r\nContent-Length: 9999\r\n\r\n")[9..12], "413");
+    fixture.address = client_address;
+    assert_eq!((fixture.get("/keys/").0, fixture.clients.usage().refusals.connections), (400, 0));
+}
+
+#[test]
+fn metrics_address_loses_its_memory_first() {
+    let mut fixture = Fixture::with(ClientLimits { memory: 20_000, ..ClientLimits::default() });
+    let mut client = fixture.connect();
+    write!(client, "PUT /keys/a HTTP/1.0\r\nContent-Length: 99999\r\n\r\n{:15000}", "").unwrap();
+    fixture.listen(Scope::Monitoring);
+    let mut other = fixture.connect();
+    write!(other, "POST /metrics HTTP/1.0\r\nContent-Length: 9\r\nA: {:a<9000}\r\n\r\n", "").unwrap();
+    fixture.turn_until(|_| is_closed(&mut other));
+    assert!(!is_closed(&mut client));
+}
+
+#[test]
+fn complete_head_or_preface_identifies_a_connection() {
+    let mut fixture = Fixture::new(10);
+    let mut sockets =
+        [&b"GET /livez HT"[..], b"PUT /keys/a HTTP/1.0\r\nContent-Length: 9\r\n\r\nx", HTTP2].map(|first| {
+            let mut socket = fixture.connect();
+            socket.write_all(first).unwrap();
+            socket
+        });
+    fixture.turn_until(|fixture| fixture.clients.gateway.connections() == 3);
+    fixture.now = fixture.now + Span::secs(6);
+    fixture.turn_until(|_| is_closed(&mut sockets[0]));
+    assert!(!is_closed(&mut sockets[1]) && !is_closed(&mut sockets[2]));
+}
