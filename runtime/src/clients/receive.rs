@@ -85,6 +85,9 @@ impl Clients {
         share: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
+        if let Some((idle, why)) = self.table.make_room_for(now, id, &self.gateway) {
+            self.close(now, idle, why, inputs);
+        }
         let is_promoted = self.table.promote(id);
         let Some(connection) = self.table.get_mut(id) else { return Ok(()) };
         connection.is_readable = false;

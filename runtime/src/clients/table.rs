@@ -245,6 +245,17 @@ impl Table {
         self.connections.insert(connection);
     }
 
+    /// The connection to close so that [`Table::promote`] succeeds.
+    pub(super) fn make_room_for(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        gateway: &Gateway,
+    ) -> Option<(ConnectionId, Reason)> {
+        let waiting = self.get(id).filter(|it| it.is_surplus && !matches!(it.protocol, Protocol::Closing { .. }))?;
+        self.evict(now, waiting.listener_scope, gateway)
+    }
+
     /// Makes a surplus connection an ordinary one if there is room now. Returns whether it did.
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
         let may_promote = !self.surplus.is_empty()

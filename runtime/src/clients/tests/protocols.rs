@@ -193,3 +193,14 @@ fn complete_head_or_preface_identifies_a_connection() {
     fixture.turn_until(|_| is_closed(&mut sockets[0]));
     assert!(!is_closed(&mut sockets[1]) && !is_closed(&mut sockets[2]));
 }
+
+#[test]
+fn surplus_connection_evicts_one_that_has_become_idle() {
+    let mut fixture = Fixture::new(1);
+    let (mut idle, _) = fixture.exchange(KEEP_ALIVE, 99);
+    let mut surplus = fixture.connect();
+    fixture.turn_until(|fixture| fixture.count() == 2);
+    fixture.now = fixture.now + Span::secs(2);
+    surplus.write_all(&frame(&ClientRequest::new(5, Body::Register))).unwrap();
+    fixture.turn_until(|fixture| !fixture.inputs.is_empty() && is_closed(&mut idle));
+}
