@@ -15,6 +15,8 @@ pub struct Session {
     unsent: Vec<u8>,
     /// The other side has sent something, so it is not a probe that only opens the port.
     has_begun: bool,
+    /// The failure was taken. The other side may still send after that.
+    is_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
 }
@@ -29,7 +31,7 @@ impl Session {
     pub(super) fn new(mut connection: Connection) -> Self {
         // The owner of the pipe bounds its output.
         connection.set_buffer_limit(None);
-        Self { connection, unsent: Vec::new(), has_begun: false, failure: None }
+        Self { connection, unsent: Vec::new(), has_begun: false, is_reported: false, failure: None }
     }
 
     /// The protocol that both sides have agreed on in the handshake.
@@ -45,7 +47,8 @@ impl Session {
 
     /// Why the handshake has failed. Call it when the connection ends; it returns a failure only once.
     pub fn take_handshake_failure(&mut self) -> Option<String> {
-        let has_failed = std::mem::take(&mut self.has_begun) && self.connection.is_handshaking();
+        let has_failed =
+            self.has_begun && self.connection.is_handshaking() && !std::mem::replace(&mut self.is_reported, true);
         let why = "the client has not completed it. Check that it trusts this member's certificate";
         has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
     }
@@ -103,5 +106,24 @@ impl Session {
             let plain = std::mem::take(&mut self.unsent);
             self.connection.writer().write_all(&plain).expect("its buffer has no limit");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_handshake_is_reported_once() {
+        let builder = ClientConfig::builder_with_provider(super::super::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap();
+        let config = builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
+        let mut session = Session::client(Arc::new(config), "h").unwrap();
+        let is_reported = [(); 2].map(|()| {
+            assert!(session.receive(b"this is no TLS", |_| {}).is_err());
+            session.take_handshake_failure().is_some()
+        });
+        assert_eq!(is_reported, [true, false]);
     }
 }
