@@ -199,7 +199,7 @@ fn log(note: &Note, votes: bool) {
         Note::SteppedDown { view, why } => tracing::info!(%view, ?why, "stepped down"),
         Note::Entered { epoch, first } => tracing::info!(%epoch, %first, "a new configuration is in force"),
         Note::Shed => tracing::warn!("overloaded: a write was refused, because it could not be committed in time"),
-        Note::Admin { caller, request } => tracing::info!(%caller, %request, "administration"),
+        Note::Admin { caller, request } => tracing::info!(%caller, %request, "administration requested"),
         Note::Whole => tracing::info!("all lost records are repaired"),
         Note::SnapshotTaken { index, .. } => tracing::info!(%index, "took a snapshot"),
         Note::SnapshotLost { index } => {

@@ -418,7 +418,8 @@ fn a_command_transfers_the_leadership() {
         reported.0.contains(&format!("leadership was not transferred: n{old} leads already")) && reported.1 == Some(4),
         "{reported:?}"
     );
-    let names_caller = |line: &str| ["administration", "127.0.0.1:", "(ios)"].iter().all(|part| line.contains(part));
+    let names_caller =
+        |line: &str| ["administration requested", "127.0.0.1:", "(ios)"].iter().all(|part| line.contains(part));
     eventually("the log names the caller", || cluster.log(old).lines().any(names_caller));
     let reported = transfer(&["--to", "9"]);
     assert!(reported.0.contains("n9 is not a member") && reported.1 == Some(4), "{reported:?}");
