@@ -140,7 +140,7 @@ pub(super) fn quota(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn alarm(_: &Subject<'_>) -> Advice {
-    "when its reason is gone, run `etcdctl alarm disarm` with the `etcd` address of any member".into()
+    "when its reason is gone, run `etcdctl alarm disarm` with the `client` address of any member".into()
 }
 
 pub(super) fn overloaded(_: &Subject<'_>) -> Advice {
