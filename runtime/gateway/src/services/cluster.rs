@@ -144,8 +144,14 @@ fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &RosterDisk)>
     roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
 }
 
-/// The member that clients of etcd know by this id.
+/// The voter that clients of etcd know by this id.
 fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
+    if let Some((node, _)) = new_learners(roster).find(|(node, _)| member_id(**node) == id) {
+        return Err(change_refused(format!(
+            "{node} is a learner that is in no configuration yet. To remove it, stop its process. To change its \
+             address, edit its ios.toml and restart it"
+        )));
+    }
     roster.voters.keys().copied().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
 }
 

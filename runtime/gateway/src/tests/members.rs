@@ -116,3 +116,14 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
     assert_eq!(remove(2).unwrap(), "134");
     assert_eq!(remove(2), failure(Code::NotFound, "etcdserver: member not found"));
 }
+
+#[test]
+fn removing_or_updating_a_learner_says_what_to_do() {
+    let mut world = World::new();
+    let update = MemberUpdateRequest { id: 4, peer_ur_ls: vec!["http://h9:1".to_owned()] };
+    let removed = world.call::<()>("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id: 4 });
+    for result in [removed, world.call("/etcdserverpb.Cluster/MemberUpdate", &update)] {
+        let (code, text) = result.unwrap_err();
+        assert!(code == Code::FailedPrecondition && text.contains("stop its process"), "{text}");
+    }
+}
