@@ -107,6 +107,7 @@ impl Display for Note {
 }
 
 impl<P: Display> Display for PeerMessage<P> {
+    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             PeerMessage::Hello(hello) => Display::fmt(hello, f),

@@ -66,6 +66,10 @@ impl<T> Slab<T> {
         self.occupied
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.occupied == 0
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (u64, &T)> {
         self.slots.iter().filter_map(|slot| Some((slot.key, slot.value.as_ref()?)))
     }

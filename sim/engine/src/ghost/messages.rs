@@ -33,6 +33,7 @@ pub(super) struct ReportScope {
 }
 
 impl Ghost {
+    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     pub(super) fn check_message(&mut self, node: NodeId, to: NodeSet, message: &PeerMessage) -> Result<(), Finding> {
         self.events += 1;
         if to.contains(node) {
