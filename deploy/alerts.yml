@@ -182,7 +182,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: a port has over 80 % of its connections"
+          summary: "{{ $labels.instance }}: over 80 % of the client connections are in use"
           runbook: docs/runbook.md#connections-nearly-full
       - alert: IosFileLimitLow
         expr: ios_condition{name="file-limit-low"} == 1
