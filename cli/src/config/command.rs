@@ -1,6 +1,6 @@
 //! `ios config`: prints, checks and converts configurations, and generates an example.
 
-use super::{CLIENT_PORT, ClusterFile, ConfigError, HTTP_PORT, Origin, PEER_PORT, ResolvedSetting, prototype};
+use super::{CLIENT_PORT, ClusterFile, ConfigError, Origin, PEER_PORT, ResolvedSetting, prototype};
 use crate::{
     exit::{CommandError, Exit},
     options::{Format, Global},
@@ -253,11 +253,8 @@ impl Example {
         );
         for (id, host) in hosts.iter().enumerate() {
             let before = hosts[..id].iter().filter(|other| *other == host).count() as u16;
-            let (peer, client, http) = (PEER_PORT + before, CLIENT_PORT + before, HTTP_PORT + before);
-            text += &format!(
-                "\n[[member]]\nid = {id}\npeer = \"{host}:{peer}\"\nclient = \"{host}:{client}\"\n\
-                 http = \"{host}:{http}\"\n"
-            );
+            let (peer, client) = (PEER_PORT + before, CLIENT_PORT + before);
+            text += &format!("\n[[member]]\nid = {id}\npeer = \"{host}:{peer}\"\nclient = \"{host}:{client}\"\n");
         }
         Ok(text)
     }
