@@ -103,12 +103,7 @@ fn every_rule_fires() {
         (rules::manifests, "sim/Cargo.toml", "[package]\nname = \"sim\"\npublish = false\n", "inherit"),
         (rules::manifests, "cli/Cargo.toml", &manifest("cli", &[]).replace("publish = false", ""), "is not `publish"),
         (rules::manifests, "sim/Cargo.toml", &own_version, "iosdb-core is not taken from the workspace"),
-        (
-            rules::arrows,
-            "runtime/Cargo.toml",
-            &manifest("iosdb-server", &["sim"]),
-            "iosdb-server must not depend on sim",
-        ),
+        (rules::arrows, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
         (rules::arrows, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the arrow `iosdb-server ->`"),
         (rules::arrows, "ARCHITECTURE.md", "iosdb-core -> sim\n", "draws `iosdb-core -> sim`, which is not so"),
         (pages::named_files, "README.md", "see `core/src/gone.rs`\n", "names core/src/gone.rs"),
@@ -131,7 +126,7 @@ fn every_rule_fires() {
     ];
     for (rule, path, text, printed) in cases {
         let problems = check(rule, path, text);
-        assert!(problems.contains(printed), "{path} must be told `{printed}`, but was told `{problems}`");
+        assert!(problems.contains(printed), "{path}: expected `{printed}`, got `{problems}`");
     }
     let fired: Vec<rules::Rule> = cases.iter().map(|(rule, ..)| *rule).collect();
     for (position, rule) in rules::ALL.iter().enumerate() {
