@@ -161,8 +161,7 @@ fn run_machine_command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Res
             Ok(())
         }
         "sync" => {
-            let id = id()?;
-            let count = words.get(2).map_or(Ok(u64::MAX), |count| number(count))?;
+            let (id, count) = (id()?, words.get(2).map_or(Ok(u64::MAX), |count| number(count))?);
             let done = (0..count).take_while(|_| cluster.sync(id, None)).count();
             if done == 0 { Err(format!("{id}'s disk has nothing to do")) } else { Ok(()) }
         }
