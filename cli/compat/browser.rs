@@ -1,4 +1,5 @@
-//! Tests of the page of `sim diagram` in a real browser: it draws all of its data, and its handlers are quick.
+//! Tests the HTML page of `sim diagram` in a real browser: the page draws all of its data, and its event handlers are
+//! fast.
 //!
 //! Opened with `#selftest`, the page shows everything, counts the elements it draws, zooms, filters and searches, and
 //! writes the results into itself; the browser then prints the page.
@@ -77,7 +78,7 @@ fn timed_handlers_of_a_large_page_are_quick() {
         println!("medians in ms: {measured:?}");
         ["zoom", "filter", "search", "pan", "point"].iter().all(|handler| measured[*handler] < HANDLER_MAX)
     };
-    // Other load on the machine may slow down all handlers of one attempt, but hardly of three.
+    // Other load on the machine may slow down the handlers in one attempt, but is unlikely to do so in all three.
     assert!((0..3).any(is_quick), "a handler takes {HANDLER_MAX} ms or more");
 }
 

@@ -9,7 +9,8 @@ use std::{fs, path::Path, process::Command};
 
 const PAGE: &str = include_str!("../../docs/etcd-clients.md");
 
-/// Runs the page's program in one language, with the address of a cluster. `command` makes a command of the program.
+/// Runs the page's program in one language, with the address of a cluster. `command` builds the command that runs the
+/// program's text.
 fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, String) -> Command) {
     let cluster = Cluster::start(3, "");
     cluster.leader();
@@ -24,7 +25,7 @@ fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, Strin
     assert_eq!(cluster.ios(&["get", "greeting"]), format!("{greeting}\n"));
 }
 
-/// Runs a program that is an argument of its interpreter.
+/// A command that passes the text of a program to its interpreter as an argument.
 fn interpret(interpreter: &str, option: &str, program: String) -> Command {
     let mut command = tool(interpreter);
     command.args([option, &program]);
@@ -45,7 +46,7 @@ fn the_program_in_javascript_runs() {
 
 /// Where Debian has the libraries of Go.
 const GO_PATH: &str = "/usr/share/gocode";
-/// The name of the client's package on the page, and in Debian's older version.
+/// The import path of the Go client on the page, and its path in Debian's older version.
 const GO_PACKAGES: [&str; 2] = ["go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"];
 
 fn go(arguments: &[&str]) -> Command {

@@ -104,7 +104,7 @@ fn an_etcd_with_tls_is_imported() {
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
 }
 
-/// Both commands on the page: to Ios with a prefix, and to etcd.
+/// Runs both mirror commands of the page: to Ios with a prefix, and to etcd.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     let ios = cluster();
@@ -197,7 +197,8 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
-    // A second export must not add the whole revision again. After a restore, that would soon exceed 2^53.
+    // A second export must not ask to raise etcd by the whole revision again. After a restore, that would soon exceed
+    // 2^53.
     let again: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
     assert!(again["bump_revision"].as_u64().unwrap() < last / 100, "{again}");
 }

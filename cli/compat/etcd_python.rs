@@ -6,7 +6,7 @@ use crate::{
 };
 use std::process::{Command, Output};
 
-/// The tests that fail, with the reasons: `cli/compat/etcd-suites/run` compares with the same list.
+/// The tests that are known to fail, with reasons. `cli/compat/etcd-suites/run` uses the same list.
 const EXCEPTIONS: &str = include_str!("etcd-suites/exceptions");
 
 fn python(arguments: &[&str]) -> Command {
@@ -16,7 +16,7 @@ fn python(arguments: &[&str]) -> Command {
     command
 }
 
-/// The directory where Python has the clients with their tests.
+/// The prefix of the Python installation that has the clients and their tests.
 pub fn directory() -> String {
     let program = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
     require(&mut python(&["-c", program])).trim().to_owned()
@@ -34,12 +34,12 @@ fn check(suite: &str, left_out: &[&str], mut pytest: Command, location: &[&str])
 
 const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o", "addopts="];
 
-/// The client of OpenStack speaks JSON, and its tests know only `localhost`. Two that watch for many seconds are left
-/// out.
+/// etcd3gw, the client of OpenStack, speaks JSON, and its tests connect only to `localhost`. Two tests that watch for
+/// many seconds are skipped.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     directory();
-    // The port after the one that the test of loopback names uses.
+    // This is one above the port that the test of loopback names uses.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_as(1, |addresses| {
         let own = addresses[0];

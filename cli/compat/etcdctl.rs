@@ -75,7 +75,7 @@ const CLUSTER: [(&str, &str); 11] = [
     ("del m/ --prefix", "0\n"),
 ];
 
-/// Runs `etcdctl` with these words, where `''` is an empty one.
+/// Runs `etcdctl` with these space-separated arguments. `''` stands for an empty argument.
 fn ask(cluster: &Cluster, arguments: &str, input: &str) -> String {
     let words: Vec<&str> = arguments.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
     printed(etcdctl(cluster, &[0, 1, 2], &words), input)

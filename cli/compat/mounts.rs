@@ -1,4 +1,4 @@
-//! Members on file systems that are full, read-only, covered or unmounted. These tests need root.
+//! Members on file systems that are full, read-only, hidden by another mount, or unmounted. These tests need root.
 
 use crate::{
     fixture::{
@@ -15,7 +15,7 @@ use std::{
     process::Command,
 };
 
-/// Dropping it unmounts.
+/// A mounted file system. Dropping this value unmounts it.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -28,7 +28,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily, because a member may still use it.
+        // The unmount is lazy, because a member may still use the file system.
         let status = tool("umount").arg("-l").arg(&self.0).status();
         assert!(status.is_ok_and(|status| status.success()), "{} stays mounted", self.0.display());
     }
@@ -130,7 +130,7 @@ fn start_through(cluster: &mut Cluster, through: &Path) {
     cluster.ios(&["put", "a", "1"]);
 }
 
-/// A member that does not run, and the directory `above` to which its data has moved.
+/// A cluster of one stopped member, and the directory `above` into which its data was moved.
 fn with_data_below() -> (Cluster, PathBuf) {
     let cluster = Cluster::prepare(1, "");
     let above = cluster.root.path().join("above");

@@ -37,7 +37,7 @@ impl Prometheus {
     }
 }
 
-/// The samples of a page of metrics as series of the member `instance` that stay constant.
+/// Converts the samples on a metrics page into constant time series for the member `instance`.
 fn constant_series(instance: u8, page: &str) -> Vec<(String, String)> {
     let samples = page.lines().filter(|line| line.starts_with("ios_") && !line.contains("_bucket"));
     samples.map(|line| line.rsplit_once(' ').unwrap()).map(|(name, value)| series(instance, name, value)).collect()
@@ -49,7 +49,7 @@ fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     (format!("{name}{{job=\"ios\",instance=\"n{instance}\",{labels}"), values)
 }
 
-/// Checks whether an alert fires after these series, which have one value a minute, went on for over an hour.
+/// Checks whether an alert fires after these series have run for over an hour, with one value per minute.
 fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
     let input: Vec<_> = series.iter().map(|(series, values)| json!({"series": series, "values": values})).collect();
     let expression = format!("group(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}})");

@@ -85,7 +85,7 @@ impl SlowDisk {
 
 impl Drop for SlowDisk {
     fn drop(&mut self) {
-        // On this signal `strace` detaches and lets the member run on.
+        // SIGTERM makes `strace` detach, and the member keeps running.
         let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
         let _ = self.0.wait();
     }
@@ -93,7 +93,7 @@ impl Drop for SlowDisk {
 
 #[test]
 fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
-    // 500 ms, because the disk of the machine itself may be slow for a moment.
+    // The threshold is as high as 500 ms, because the machine's real disk may be slow for a moment.
     let cluster = Cluster::start(1, &format!("{SLOW_ELECTIONS}[node]\nslow_request = \"500ms\"\n"));
     cluster.leader();
     cluster.ios(&["put", "a", "0"]);

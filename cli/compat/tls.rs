@@ -1,4 +1,4 @@
-//! Certificates made by `openssl` at a real member: their kinds, their renewal, and the log messages.
+//! Tests a real member with certificates made by `openssl`: their kinds, their renewal, and the log messages.
 
 use crate::{
     fixture::{Cluster, IOS, assert_success, eventually, http::get, shell},
@@ -13,7 +13,7 @@ const P521: &str = "ecparam -name secp521r1 -genkey";
 struct Member(Cluster);
 
 impl Member {
-    /// With the authority `ca`, and its certificate `good`.
+    /// Prepares a member with the authority `ca`, and a certificate `good` that `ca` has issued.
     fn prepare() -> Self {
         tool("openssl");
         let member = Self(Cluster::prepare(1, ""));
@@ -44,7 +44,7 @@ impl Member {
         ));
     }
 
-    /// From version 3.2 on, `openssl` needs an option for that.
+    /// Issues an X.509 version 1 certificate. From version 3.2 on, `openssl` needs an option for that.
     fn issue_version_1(&self, name: &str, issuer: &str, days: i32) {
         let by = format!("-CA {issuer}.crt -CAkey {issuer}.key -days {days} -out {name}.crt");
         self.run(&format!(
@@ -55,7 +55,7 @@ impl Member {
         ));
     }
 
-    /// Starts with a copy of a certificate, and trusts clients of the `authorities`.
+    /// Starts the member with a copy of the certificate `own`. It trusts client certificates from `authorities`.
     fn start(&mut self, own: &str, authorities: &str) {
         self.run(&format!("cp {own}.crt own.crt; cp {own}.key own.key; cat {authorities} >trusted.crt"));
         let root = self.0.root.path().display().to_string();
@@ -67,7 +67,7 @@ impl Member {
         self.0.leader();
     }
 
-    /// Whether curl is served with this certificate, by TLS 1.2 and by TLS 1.3.
+    /// Whether the member serves curl with this client certificate, over TLS 1.2 and over TLS 1.3.
     fn serves(&self, client: &str) -> [bool; 2] {
         ["1.2", "1.3"].map(|version| {
             let mut curl = tool("curl");

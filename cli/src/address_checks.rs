@@ -32,7 +32,7 @@ pub fn members_here(file: &ClusterFile) -> Vec<NodeId> {
 
 /// Warns if a directory was formatted on the machine of another member. This is only a warning, because the directory
 /// may be copied later.
-pub fn warn_of_other_machine(file: &ClusterFile, id: NodeId) {
+pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
     if file.members.len() > 1
         && let [local] = members_here(file)[..]
         && local != id
@@ -126,7 +126,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
         Err(AskError::NoAnswer(error)) => {
-            // The description of a wrong port names the keys of the configuration that fit it.
+            // The description of a wrong port names the configuration keys that such a port belongs under.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

@@ -19,7 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// `mi_option_purge_delay`: the bindings have no constant for it.
 const PURGE_DELAY: mi_option_t = 15;
 
-/// Milliseconds. Under full load snapshots follow each other several times faster.
+/// The purge delay in milliseconds. Under full load, the interval between snapshots is several times shorter.
 const PURGE_DELAY_MS: c_long = 10_000;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -74,7 +74,7 @@ impl Arguments {
     pub fn read() -> Self {
         let line: Vec<OsString> = std::env::args_os().collect();
         Self::parse_from(&line, &variables()).unwrap_or_else(|error| {
-            // The error may quote a key or a value, which `clap` would print as it is.
+            // The error may quote a key or a value, which `clap` would print without escaping it.
             if error.use_stderr() && line.iter().any(|word| word.to_string_lossy().contains(output::is_unprintable)) {
                 output::notice(error.to_string().trim_end());
                 std::process::exit(error.exit_code())
@@ -96,7 +96,7 @@ impl Arguments {
         let matches = command.try_get_matches_from_mut(line);
         let matches = matches.map_err(|error| spellings::with_advice(&Self::command(), line, error))?;
         let mut arguments = Self::from_arg_matches(&matches)?;
-        // Endpoints take precedence over the file, but a variable must not override an option.
+        // Endpoints take precedence over the configuration file, but `IOS_ENDPOINTS` must not override `--config`.
         let source = |option| matches.value_source(option);
         if source("config") == Some(ValueSource::CommandLine) && source("endpoints") == Some(ValueSource::EnvVariable) {
             arguments.global.endpoints.clear();
@@ -117,7 +117,8 @@ impl Arguments {
 }
 
 /// The last format on the command line, by `--output` or `--json`. `clap` does not report the order of options before
-/// and after a subcommand, so this searches the words. Before `--`, every word with an option's prefix is that option.
+/// and after a subcommand, so this searches the words. Before `--`, every word that starts with an option's name counts
+/// as that option.
 fn named_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     let is_named = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
     let output = matches.get_one::<Format>("output").copied().filter(|_| is_named("output"));

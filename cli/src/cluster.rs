@@ -45,7 +45,7 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     }
 }
 
-/// The newest configuration under which any member votes.
+/// The newest configuration that any member reports to be in force.
 pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     let mut errors = Vec::new();
     let answers = endpoints(global)?.into_iter().filter_map(|endpoint| {
@@ -62,7 +62,7 @@ pub fn in_force(global: &Global) -> Result<InForce, CommandError> {
     newest.ok_or_else(|| CommandError::new(Exit::Unreachable, format!("no member answers; {}", errors.join("; "))))
 }
 
-/// A client for the configuration of the cluster that the command line names.
+/// A client that can change the configuration of the cluster named on the command line.
 pub fn operator(global: &Global) -> Result<Operator, CommandError> {
     Ok(Operator::connect(endpoints(global)?, global.timeout.into())?)
 }

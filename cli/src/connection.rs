@@ -109,12 +109,12 @@ pub struct Connection {
     read: ReadMode,
     timeout: Span,
     endpoints: Vec<String>,
-    /// Whether one of the endpoints has answered, or they were checked for wrong ports.
+    /// Whether an endpoint has answered, or the endpoints were already checked for being the wrong kind of port.
     is_checked: bool,
 }
 
 pub struct Answer {
-    /// The revision of the store that the answer shows, or that the write made.
+    /// The revision of the store at which the read was answered, or that the write created.
     pub revision: Revision,
     pub reply: Bytes,
 }
@@ -174,7 +174,8 @@ impl Connection {
                 && !std::mem::replace(&mut self.is_checked, true)
                 && let Err(error) = check_ports(&self.endpoints)
             {
-                // The operation must not be sent later, when the interactive client goes on.
+                // The client is replaced, so that the operation is not sent later when the interactive client
+                // continues.
                 self.client = Driver::new(&self.endpoints, self.options.clone().into())
                     .map_err(|error| CommandError::system("create a client", error))?;
                 self.is_checked = false;
@@ -200,7 +201,7 @@ impl Connection {
     }
 
     fn with_connection_errors(&self, mut error: CommandError) -> CommandError {
-        // The message may name the error at an endpoint already.
+        // Endpoints that the message already mentions are skipped.
         let more = self.client.connection_errors().filter(|(address, _)| !error.message.contains(address));
         let more: String = more.map(|(address, error)| format!("; {address}: {error}")).collect();
         error.message.push_str(&more);

@@ -110,8 +110,8 @@ impl DevCluster {
         };
     }
 
-    /// Fails if another process uses one of the ports, and suggests free ones, unless the cluster has data: then its
-    /// ports are fixed.
+    /// Fails if another process uses one of the ports. The error suggests free ports, unless the cluster already has
+    /// data, which fixes its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
         let mut why = format!(
@@ -179,7 +179,8 @@ fn run_in(
     supervise(members, stop)
 }
 
-/// Writes `ios.toml`. If it exists, checks that it describes the same cluster, which then continues.
+/// Writes `ios.toml`. If the file exists, checks that it describes the same cluster, so that this cluster can be
+/// resumed.
 fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
     let mut text = cluster.settings.clone();
     if !text.is_empty() {

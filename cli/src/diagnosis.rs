@@ -29,9 +29,9 @@ pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// Its section in `docs/runbook.md`. The alert has the same name.
+    /// The name of its section in `docs/runbook.md`, which is also the name of the alert.
     pub name: &'static str,
-    /// Index of the member in the list that was examined. None for a problem of the whole cluster.
+    /// The member's position in the examined list. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
     /// True for a current problem, false for a warning about a future one.
     pub is_current: bool,
@@ -53,7 +53,7 @@ enum Check {
     CrossMember(&'static str, fn(&Subject<'_>) -> Option<Diagnosis>),
 }
 
-/// The member under examination, which has answered, and all members.
+/// The member under examination, which has answered, together with the list of all members.
 struct Subject<'a> {
     position: usize,
     member: &'a PolledMember,
@@ -62,7 +62,7 @@ struct Subject<'a> {
     all: &'a [PolledMember],
 }
 
-/// Checks for present problems. Causes come before their consequences.
+/// Checks for current problems. Causes are listed before their consequences.
 const ROOT_CAUSE_CHECKS: &[Check] = &[
     CrossMember("other-cluster", cluster_mismatch),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmful_loopback),
@@ -174,7 +174,7 @@ impl Subject<'_> {
     }
 
     /// Members to which this one has no connection.
-    fn missing(&self) -> Vec<NodeId> {
+    fn missing_peers(&self) -> Vec<NodeId> {
         unreachable_peers(self.status)
     }
 
@@ -190,8 +190,8 @@ impl Subject<'_> {
         start.map_or_else(|| "its data directory".to_owned(), |start| quoted(&start.launch.data))
     }
 
-    /// Compares one property of all reports. If more members agree on another value than on the value of this member,
-    /// returns one of them.
+    /// Compares one property of all reports. If another value is shared by more members than this member's value,
+    /// returns the report of one of those members.
     fn outvoted_by<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
         let own = property(self.report);
         let own_votes = 1 + self.all_others().filter(|(_, other)| property(other) == own).count();
@@ -270,7 +270,8 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     subject.status.cluster?;
     let other = subject.outvoted_by(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
-    // If it answers at the address of a member of the other cluster, that cluster knows how to start its member.
+    // If this member occupies the address of a member of the other cluster, that cluster knows the command that starts
+    // the displaced member.
     let expected_launch = other
         .launches
         .get(&subject.status.node)
@@ -328,7 +329,8 @@ fn behind(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // These members have findings of their own: no answer, no writes, no vote, or another cluster at their address.
+    // Members with a finding of their own are excluded: they do not answer, cannot write, have no vote, or belong to
+    // another cluster.
     let is_gone = |other: &PolledMember| {
         other.answer.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
@@ -336,9 +338,9 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
                 || report.status.role == Role::Learner
         })
     };
-    let mut missing = subject.missing();
+    let mut missing = subject.missing_peers();
     missing.retain(|node| !subject.all.iter().any(|other| other.node == Some(*node) && is_gone(other)));
-    missing.retain(|node| !addresses::explain_missing_link(subject, *node));
+    missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
         let next =
             "start them if they are stopped; if they run, check the network and firewalls between the peer ports";

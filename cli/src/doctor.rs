@@ -55,7 +55,7 @@ fn examine(members: &[PolledMember], commit: &Result<Span, String>, lost: Option
         .to_owned(),
         commands: Vec::new(),
     };
-    // Without a quorum, no disk can be replaced.
+    // If the quorum is lost, findings about members with a lost disk are dropped, because no disk can be replaced then.
     let has_lost_disk =
         |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
     let is_covered = |finding: &Finding| lost.is_some() && finding.member.is_some_and(|at| has_lost_disk(&members[at]));

@@ -37,7 +37,7 @@ pub enum Exit {
     Divergence = 12,
     /// A process of the user's command is still there after SIGKILL.
     StillRunning = 13,
-    /// The user's command cannot be started. This code and the next are those of shells.
+    /// The user's command cannot be started. This code and the next are the ones that shells use.
     CannotRun = 126,
     CommandNotFound = 127,
 }
@@ -61,7 +61,7 @@ impl CommandError {
         Self { exit, message: message.into() }
     }
 
-    /// An error of the operating system, as "cannot {doing}: {error}".
+    /// An error of the operating system, as "cannot {action}: {error}".
     pub fn system(action: &str, error: impl fmt::Display) -> Self {
         Self::new(Exit::Error, format!("cannot {action}: {error}"))
     }
@@ -89,7 +89,7 @@ impl CommandError {
                 Exit::Usage
             }
             Fault::Refused { .. } => Exit::Disk,
-            // Service managers must not start it again.
+            // The exit code is 0, so that service managers do not restart a removed member.
             Fault::Removed { .. } => Exit::Ok,
         };
         Self::new(exit, fault.to_string())
@@ -108,9 +108,9 @@ impl CommandError {
         Self::new(exit, format!("not done: {why}"))
     }
 
-    /// The error of a request that only prepares an operation, such as the grant of its lease. Even if its own outcome
-    /// is unknown, the operation is not done.
-    pub fn of_preparation(self) -> Self {
+    /// Converts the error of a request that only prepares an operation, such as granting its lease. Even if the outcome
+    /// of that request is unknown, the operation itself was not done.
+    pub fn into_preparation_error(self) -> Self {
         match self.exit {
             Exit::Unknown => Self::new(Exit::Unreachable, "not done: the cluster did not answer in time"),
             _ => self,

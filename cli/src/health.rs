@@ -20,7 +20,7 @@ use std::{sync::mpsc::channel, time::Duration};
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Polling interval for a member that has not caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Pause between two checks of `--wait`. Each of them commits twice.
+/// Pause between two checks of `--wait`. Each check makes two commits.
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum timeout of a test commit and of the last check of `--wait`, so that a short deadline does not fail
 /// healthy members.
@@ -84,17 +84,18 @@ pub struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    /// Asks all members for their reports and tries a commit, until one succeeds or `--timeout` is over.
+    /// Asks all members for their reports and tries a commit, until a commit succeeds or `--timeout` expires.
     pub fn check(global: &Global) -> Result<Self, CommandError> {
         let mut clock = Clock::default();
         let deadline = clock.now() + global.timeout;
         loop {
             let members = ask_all(global)?;
-            // A member that hangs may have used up the time.
+            // Waiting for a hung member may have used up the timeout.
             let left = deadline.since(clock.now());
             let commit = commit(&members, left.max(global.timeout.min(CHECK_TIMEOUT_MIN)));
             if commit.is_ok() && statuses(&members).any(|status| status.leader.is_none()) {
-                // The reports are older than the commit, and may be from the last moment of an election.
+                // The reports predate the commit and may show an election that has just ended, so they are fetched
+                // again.
                 return Ok(Self { members: ask_all(global)?, commit });
             }
             if commit.is_ok() || clock.now() >= deadline || has_only_wrong_ports(&members) {

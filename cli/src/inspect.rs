@@ -46,13 +46,13 @@ pub fn fsck(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     Ok(if problems.is_empty() { Exit::Ok } else { Exit::Unhealthy })
 }
 
-/// The problems of the data directory of a stopped member, a sentence each.
+/// The problems of the data directory of a stopped member, one sentence per problem.
 pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
     Ok(DataDirectory::read(data)?.problems())
 }
 
 struct DataDirectory {
-    /// Damaged copies in the identity file.
+    /// The positions of the damaged copies in the identity file.
     damaged_slots: Vec<usize>,
     /// Whether the directory is sealed, so that its member never votes again.
     is_sealed: bool,
@@ -65,9 +65,9 @@ struct DataDirectory {
 struct FileSummary {
     id: FileId,
     bytes: u64,
-    /// Readable records.
+    /// The number of readable records.
     records: usize,
-    /// Corrupt records whose index is still known from their id slot.
+    /// The number of corrupt records whose index is still known from their slot in the id table.
     corrupt: usize,
     /// The lowest and the highest index of a record.
     indexes: Option<(Index, Index)>,

@@ -136,7 +136,7 @@ fn put_with_ttl(
     }
     let result = run_single(connection, global, &put, value);
     if matches!(result, Err(CommandError { exit: Exit::NotDone, .. })) {
-        // The lease has no key, and ends by itself if this fails.
+        // If revoking fails, the lease expires anyway, and no key is attached to it.
         let _ = leases::ask(connection, Operation::Revoke { lease: granted });
     }
     result
@@ -221,7 +221,7 @@ struct Printed {
     exit: Exit,
 }
 
-/// The answer to a command about one key, or about their number.
+/// The answer to a command on a single key, or to a count of keys.
 enum KeyResult<'a> {
     Value(Option<Pair<'a>>),
     Exists(Option<Metadata>),
@@ -293,7 +293,7 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
         Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
-        // Only this notice can be printed. The exit code reports the outcome.
+        // The reply has no results, so only this notice can be printed. The exit code reports the outcome.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
                 Brief::Done { held: true } => Exit::Ok,
@@ -311,7 +311,8 @@ fn has_lost_results(reply: &[u8]) -> bool {
     matches!(Reply::decode(reply), Ok(Reply::Brief(Brief::Done { .. })))
 }
 
-/// Repeats an idempotent request until its results arrive. Also returns whether any were lost.
+/// Repeats an idempotent request until its results arrive. Also returns whether the results of an earlier attempt were
+/// lost.
 fn ask_until_results(
     connection: &mut Connection,
     access: Access,

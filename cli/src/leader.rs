@@ -35,7 +35,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
             }
             Ok(response) => return Ok((endpoint, response)),
             Err(AskError::NotDelivered(error)) => errors.push(format!("{endpoint}: {error}")),
-            // The command may have taken effect. Another member could carry it out a second time.
+            // The command may have taken effect, so it is not retried: another member could execute it a second time.
             Err(AskError::NoAnswer(error)) => {
                 let why = format!("outcome unknown: {endpoint} does not answer: {error}; see `ios status`");
                 return Err(CommandError::new(Exit::Unknown, why));

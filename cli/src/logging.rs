@@ -24,7 +24,7 @@ pub fn start(filter: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Receives each event with one call of `write`.
+/// The writer of the log. It receives each event in a single call of `write`.
 struct Log;
 
 impl Write for Log {

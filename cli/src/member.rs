@@ -93,7 +93,7 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     };
     let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let changed = operator(global)?.change_if(&wanted, force, |roster, change| match check_change(roster, change) {
-        // A replacement restores the redundancy of the cluster, so it is never held up.
+        // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
         Err(why) if skips_checks || !wanted.replace.is_empty() => {
             notice(format_args!("warning: {why}"));
             Ok(())

@@ -26,7 +26,7 @@ const REPORT_TIMEOUT: Span = Span::secs(2);
 pub struct PolledMember {
     /// Its address for clients, as `host:port`.
     pub endpoint: String,
-    /// The member that answered, or the one that other members know at this address.
+    /// The id of the member that answered, or else the id that other members associate with this address.
     pub node: Option<NodeId>,
     /// Its report, or why there is none.
     pub answer: Result<Report, String>,
@@ -52,7 +52,8 @@ pub struct StartInfo {
 
 impl StartInfo {
     fn of(launch: &Launch, endpoint: &str) -> Self {
-        // Two machines can have the same host name. But only an address of this machine can be bound.
+        // Two machines can have the same host name, so this also tries to bind the address, which works only if it is
+        // local.
         let is_local = names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
         let is_here = is_local && launch.machine == machine();
         let is_blank = is_here && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
@@ -113,8 +114,8 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// Untried addresses of members that have not answered. Some come from the configurations of other members, some from
-/// the members themselves, which send their address when they connect to each other.
+/// The addresses that have not been tried yet, for members that have not answered. Some come from the configurations of
+/// other members, some from the members themselves, which send their address when they connect to each other.
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
@@ -164,7 +165,7 @@ impl PolledMember {
         Self::ask(self.endpoint.clone(), global.timeout.min(REPORT_TIMEOUT))
     }
 
-    /// " on its machine, NAME", to be put after a command. Empty if that is this machine.
+    /// The text " on its machine, NAME", to be appended to advice. Empty if the member runs on this machine.
     pub fn on_machine(&self) -> String {
         let elsewhere = self.start.as_ref().filter(|start| !start.is_here);
         elsewhere.map(|start| format!(" on its machine, {}", start.launch.machine)).unwrap_or_default()
@@ -198,7 +199,7 @@ pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&Polled
     members.iter().filter(|member| view(member).is_some()).max_by_key(view)
 }
 
-/// The leader of the cluster to which most members belong; if two have equally many, that of the first member.
+/// The leader of the cluster to which most members belong; in a tie, the cluster of the first member wins.
 pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
     let clusters: Vec<ClusterId> = statuses(members).filter_map(|status| status.cluster).collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();

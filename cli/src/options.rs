@@ -9,7 +9,7 @@ use iosdb_core::{
 use iosdb_store::{TTL_MAX, TTL_MIN};
 use std::{ffi::OsString, path::PathBuf};
 
-/// Heading in the help of every command, so that its own options come first.
+/// The heading of the global options in each command's help. It makes the command's own options appear first.
 pub const GLOBAL: &str = "Global options";
 
 /// The names of all environment variables of Ios begin with this.
@@ -48,8 +48,9 @@ pub struct Global {
 }
 
 impl Global {
-    /// The variables for a user's command. If the environment names a cluster, an option may have overridden that, and
-    /// an `ios` in the command must not use another cluster than this process. An empty variable counts as unset.
+    /// The environment variables that select the cluster for a user's command. An option may have overridden the
+    /// cluster that the environment names, and an `ios` inside the command must use the same cluster as this process.
+    /// An empty variable counts as unset.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
@@ -172,7 +173,7 @@ pub fn ttl(text: &str) -> Result<Span, String> {
         .ok_or(format!("must be from {TTL_MIN} to 100 years"))
 }
 
-/// Parses an option that counts whole units of time, such as `--seconds`. It takes a duration too.
+/// Parses an option that counts whole units of time, such as `--seconds`. It also accepts a duration with a unit.
 pub fn count_of<const MIN: u32, const MAX: u32>(unit: Span, text: &str) -> Result<u32, String> {
     let span = text.parse().map(|count| unit.times(count)).or_else(|_| units::duration(text));
     let span = span.map_err(|error| error.to_string())?;

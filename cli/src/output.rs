@@ -21,7 +21,8 @@ use std::{
 static STDOUT_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
 static STDERR_IS_TERMINAL: OnceLock<bool> = OnceLock::new();
 
-/// Turns on escaping for the streams that are terminals. Unit tests do not call it, so they see the same everywhere.
+/// Turns on escaping for the streams that are terminals. Unit tests do not call it, so their output is the same in
+/// every environment.
 pub fn detect_terminals() {
     STDOUT_IS_TERMINAL.get_or_init(|| io::stdout().is_terminal());
     STDERR_IS_TERMINAL.get_or_init(|| io::stderr().is_terminal());
@@ -33,7 +34,8 @@ pub fn is_unprintable(character: char) -> bool {
 }
 
 /// Escapes unprintable characters, except for those in `kept`, and bytes that are not UTF-8. The escapes are those of
-/// `$'...'` in a shell. The characters that JSON may hold unescaped get an escape that is valid in JSON too.
+/// `$'...'` in a shell. Unprintable characters that can appear raw in JSON output get a `\u` escape, so that the JSON
+/// stays valid.
 fn escaped(bytes: &[u8], kept: &[char]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -43,7 +43,7 @@ struct QuorumReport {
 
 struct Phase {
     name: &'static str,
-    /// Number of minimal quorums: those that need each of their members.
+    /// Number of minimal quorums: those from which no member can be removed.
     quorums: usize,
     /// Sizes of the smallest and the largest minimal quorum.
     sizes: (usize, usize),

@@ -63,7 +63,7 @@ enum LineOutcome {
 impl Interpreter<'_> {
     /// Runs the commands of a line and prints their answers.
     fn answer(&mut self, input_line: &str) -> Result<LineOutcome, CommandError> {
-        // Ios prints its advice with the name of the program, and people paste it.
+        // Advice from Ios starts with the program name, and people paste it here, so a leading `ios` is ignored.
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
         let (first, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
         let parsed = text::parse_line(input_line);

@@ -41,11 +41,11 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     let formatted = write_for_owner(&data, || iosdb_server::format(&data, id, &file.configuration));
     formatted.map_err(|error| start_error(error, &file, &command))?;
     notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
-    address_checks::warn_of_other_machine(&file, id);
+    address_checks::warn_about_other_machine(&file, id);
     Ok(Exit::Ok)
 }
 
-/// Runs a command that writes into a data directory once. If root does that for another user, prints the owner of the
+/// Runs `write`, a one-time write into a data directory. If root writes on behalf of another user, prints who owns the
 /// files.
 pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
     if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
@@ -90,7 +90,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         };
         formatted.map_err(|error| start_error(error, &file, &command))?;
         if serve.init && global.config.is_none() {
-            warn_of_new_cluster(&file, id, &data);
+            warn_about_new_cluster(&file, id, &data);
         }
     } else if let Some(running) = join.filter(|_| Directory::is_joining(&data)) {
         // This disk's log may not contain the current addresses yet.
@@ -143,8 +143,8 @@ fn warn_if_readable(data: &Path) {
 
 /// Warns that a member without a configuration bootstraps a cluster of its own. A user who wanted to restart a member
 /// may have forgotten `--config`.
-fn warn_of_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
-    let client = file.member(id).expect("checked by the caller").listens_for_clients();
+fn warn_about_new_cluster(file: &ClusterFile, id: NodeId, data: &Path) {
+    let client = file.member(id).expect("checked by the caller").client_listen_address();
     tracing::warn!(
         data = %data.display(), client,
         "there is no --config, so this member bootstraps a new cluster of one. To run a member of an existing cluster: \
@@ -184,7 +184,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     error
 }
 
-/// Lines to append to the error of a process that runs as another user than the data directory needs.
+/// Lines to append to the error of a process that runs as the wrong user for its data directory.
 fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<String> {
     let data = quoted(&absolute_text(command.data)?);
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
@@ -219,10 +219,10 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     }
     let member = file.member(id).expect("checked by the caller");
     let clients = ClientPorts {
-        client: member.listens_for_clients().clone(),
-        http: member.listens_for_http().cloned(),
-        etcd: member.listens_for_etcd().cloned(),
-        metrics: member.listens_for_metrics().cloned(),
+        client: member.client_listen_address().clone(),
+        http: member.http_listen_address().cloned(),
+        etcd: member.etcd_listen_address().cloned(),
+        metrics: member.metrics_listen_address().cloned(),
         tls: file.tls.clone(),
         aliases: file.members.iter().filter_map(|member| member.http.clone()).collect(),
     };
@@ -240,7 +240,8 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     }
 }
 
-/// The member that `--id` names. It has no default among several: each machine would become the same member.
+/// The member that `--id` names. If the file lists several members, there is no default, because every machine would
+/// then run as the same member.
 pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, CommandError> {
     let known: Vec<String> = file.members.iter().map(|member| member.id.0.to_string()).collect();
     let id = match (arguments.id, &file.members[..]) {
@@ -273,7 +274,7 @@ pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
     arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", id.0)))
 }
 
-/// Ends the whole process when any thread panics: a member must not continue in part.
+/// Ends the whole process when any thread panics: a member must not keep running with only some of its threads.
 fn exit_on_panic() {
     std::panic::set_hook(Box::new(|info| {
         // The standard hook writes to stderr itself, and could block for ever.

@@ -64,7 +64,7 @@ impl ServeCommand<'_> {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
             Some(pid) => pid == *std::process::id().to_string(),
-            // Before version 248 of systemd.
+            // systemd before version 248 does not set the variable.
             None => std::os::unix::process::parent_id() == 1,
         };
         let service = service(&groups, is_main_process).filter(|_| env::var_os("INVOCATION_ID").is_some());
@@ -84,8 +84,9 @@ impl ServeCommand<'_> {
     }
 }
 
-/// The systemd service that runs this member, from the text of `/proc/self/cgroup`, and the command that controls it.
-/// A terminal or a CI runner may be a service too. So behind a wrapper, only a service named after Ios counts.
+/// The systemd service that runs this member, from the text of `/proc/self/cgroup`, and the command that controls it. A
+/// terminal or a CI runner may be a service too. So unless this is the service's main process, only a service named
+/// after Ios counts.
 fn service(groups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
     let (above, unit) =
         groups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;

@@ -26,7 +26,8 @@ pub const RELOAD: [i32; 3] = [SIGHUP, SIGUSR1, SIGUSR2];
 /// The signals that a wrapper such as `ios lock` passes on to its command.
 pub const FORWARDED: [i32; 9] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGWINCH];
 
-/// Read before the first handler is installed, because a terminal that has hung up cannot be opened.
+/// Whether the process has a controlling terminal. This is evaluated before the first handler is installed, because a
+/// terminal that has hung up cannot be opened.
 static HAS_TERMINAL: LazyLock<bool> = LazyLock::new(|| File::open("/dev/tty").is_ok());
 
 /// Whether this process ignores a signal. Without `/proc`, the answer is always no.
@@ -55,7 +56,7 @@ pub fn name(signal: i32) -> &'static str {
     signal_name(signal).unwrap_or("a signal")
 }
 
-/// Ends this process as the signal does without a handler, so that a shell sees the cause.
+/// Ends this process with the signal's default action, so that a shell sees the cause.
 pub fn exit_by(signal: i32) -> ! {
     // Default signal actions do not apply to PID 1.
     if process::id() != 1 {
@@ -69,7 +70,7 @@ pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
 }
 
-/// For commands that run as a service: a signal to stop calls `stop`, and a signal to reload has no effect.
+/// For commands that run as a service: a stop signal calls `stop`, and a reload signal has no effect.
 pub fn stop_service_with(stop: fn(i32)) -> Result<(), CommandError> {
     handle(&[STOP, RELOAD].concat(), move |signal| match is_stop(signal) {
         true => stop(signal),
@@ -82,7 +83,7 @@ pub fn survive_file_size_limit() -> Result<(), CommandError> {
     handle(&[SIGXFSZ], drop)
 }
 
-/// A flag that becomes true at the first signal to stop, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
+/// A flag that becomes true at the first stop signal, or at SIGHUP. SIGUSR1 and SIGUSR2 have no effect.
 pub fn stop_flag() -> Result<Arc<AtomicBool>, CommandError> {
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();

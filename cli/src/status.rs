@@ -185,7 +185,7 @@ mod tests {
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0
         "#]]
         .assert_eq(&report.table(NARROW_COLUMNS));
-        // Addresses and counters of a large cluster that has run for long.
+        // The addresses and counters are as long as in a large cluster that has run for a long time.
         let far = |id| {
             let mut member = member(id, |report| {
                 report.status.view = View { round: 1234, node: NodeId(2) };

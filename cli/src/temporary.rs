@@ -8,14 +8,14 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// The paths of all [`Temporary`] values. `None` until the thread for signals runs.
+/// The paths of all [`Temporary`] values. `None` until the signal handlers are installed.
 static PATHS: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 
 /// A path that is removed on drop or on a signal. Only for commands that do not handle signals themselves.
 pub struct Temporary(PathBuf);
 
 impl Temporary {
-    /// `make` creates the path, and must fail if it exists. A signal waits until it has returned.
+    /// `make` creates the path, and must fail if it exists. Signal handling is delayed until `make` has returned.
     pub fn create<T>(path: PathBuf, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Self, T)> {
         let mut paths = paths();
         if paths.is_none() {
@@ -55,7 +55,7 @@ fn remove(path: &Path) {
     }
 }
 
-/// For a command that runs as a service: a signal to reload does not end it. Call it before the first [`Temporary`].
+/// Makes a command that runs as a service ignore reload signals. Call this before the first [`Temporary`].
 pub fn survive_reloads() -> Result<(), CommandError> {
     paths().get_or_insert_default();
     signals::survive_file_size_limit()?;

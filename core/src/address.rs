@@ -1,4 +1,4 @@
-//! The addresses of members, and their syntax, as all user input is checked.
+//! The addresses of members, and the syntax check for addresses that users enter.
 
 use alloc::{format, string::String};
 use core::net::{Ipv6Addr, SocketAddr};
@@ -41,7 +41,7 @@ impl Addresses {
 /// The longest address of a member, in bytes: the longest domain name, a colon and a port.
 pub const ADDRESS_MAX: usize = 255 + 6;
 
-/// Whether `text` can be the address of a member: short, and only printable ASCII. It comes from whatever program
+/// Whether `text` can be the address of a member: short, and only printable ASCII. The text comes from whatever program
 /// answers at an endpoint, and is shown to users.
 pub fn is_address(text: &str) -> bool {
     (1..=ADDRESS_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
@@ -66,7 +66,7 @@ pub fn check_address(text: &str) -> Result<(), String> {
     match parts {
         Some((_, 0)) => refuse("nobody can connect to port 0"),
         _ if text.parse::<SocketAddr>().is_ok() => Ok(()),
-        // The name of an interface may follow an IPv6 address, which only the resolver understands.
+        // An IPv6 address may be followed by an interface name, which only the resolver understands.
         Some((host, _)) if host.split_once('%').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok()) => Ok(()),
         Some((host, _)) if host.contains('.') && is_number(host) => {
             refuse("an IPv4 address has four numbers up to 255")

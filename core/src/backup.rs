@@ -2,20 +2,20 @@
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start*: a log
-//! entry with its time of day. Revisions, lease ids and session ids continue at [`first_number`] of that time.
+//! entry with the leader's time of day. Revisions, lease ids and session ids continue at [`first_number`] of that time.
 //!
 //! # Why it is safe
 //! - *One backup.* Members refuse each other unless all were restored from the same backup: see
 //!   [`crate::journal::RestoreFormatter`]. A cluster exists only when all of its initial members have connected, so
 //!   either all of them have the same state, or there is no cluster.
 //! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
-//!   execute the same one, also after a crash. Several leaders may each propose a start. The first in the log counts,
+//!   execute the same start, even after a crash. Several leaders may each propose a start. The first in the log counts,
 //!   and the others do nothing.
-//! - *No request before the start.* A leader opens its window only when it has executed a start, and no member serves
-//!   reads or watches until it has executed one. So no client sees a number of the old cluster as the current one.
-//! - *No number is issued twice.* Two restores share no state, but time passes between them. Each begins at the number
-//!   of microseconds since 1970, and a cluster counts more slowly than that on average. This relies on the clock of the
-//!   first leader.
+//! - *No request before the start.* A leader opens its window only after it has executed a start, and no member serves
+//!   reads or watches until it has executed one. So no client sees a revision or id of the old cluster as current.
+//! - *No number is issued twice.* Two restores share no state, but time passes between them. Each restored cluster
+//!   starts its numbers at the count of microseconds since 1970, and on average issues fewer than one number per
+//!   microsecond. This relies on the clock of the first leader.
 //! - *No old client state remains.* Old sessions have ended, and old leases have new ids. Watches
 //!   and reads of old revisions are refused as compacted, because the changes after the backup are unknown.
 
@@ -46,7 +46,7 @@ pub struct Restoration<S> {
 }
 
 impl<S: Service> Restoration<S> {
-    /// `state` is that of the backup. All members must have the same `leases`. `random` must be a random number.
+    /// `state` is the state in the backup. All members must pass the same `leases`. `random` must be a random number.
     /// Returns `None` if the state's counters are too close to overflow.
     pub fn new(
         node: NodeId,

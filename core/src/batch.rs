@@ -12,8 +12,8 @@
 //!          02  session u64+u32                                           keep a session alive
 //!          03  session u64+u32                                           close a session
 //! ```
-//! A batch begins with the anonymous [caller](crate::caller). Requests of one connection arrive together, so most of
-//! them need no caller record.
+//! Commands before the first caller record have the anonymous [caller](crate::caller). Requests of one connection
+//! arrive together, so most of them need no caller record.
 //!
 //! All integers are little-endian. A client batch without commands is a tick: it only advances log time. A change and a
 //! start have no commands and no log time. A start occurs only in the log of a [restored](crate::backup) cluster.
@@ -70,7 +70,7 @@ pub enum Command<P = Bytes> {
         session: SessionId,
         /// The number of the request within the session.
         sequence: Sequence,
-        /// The client has received all replies up to here, or does not need them: they may be dropped.
+        /// The client has received all replies up to this sequence number, or does not need them: they may be dropped.
         acked: Sequence,
         /// The request, as the service encodes it.
         payload: P,
@@ -113,8 +113,8 @@ pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
 const CALLER_OVERHEAD: usize = 2;
 
-/// A payload of at least this many bytes is *large*: on a timeout, the sender first asks whether it has arrived. For a
-/// smaller payload, that query would cost as much as a retransmission.
+/// A payload of at least this many bytes is *large*: on a timeout, the sender first asks whether the payload has
+/// arrived. For a smaller payload, that query would cost as much as a retransmission.
 pub const LARGE_PAYLOAD_BYTES: usize = 1 << 10;
 
 impl Command {
@@ -160,7 +160,7 @@ impl Batch {
 
     /// The entry that ends an epoch, and names the configuration of the next one.
     pub fn change(change: &Change) -> Self {
-        // The level comes first, because a later level may have another format.
+        // The level comes first, because a higher level may encode the rest differently.
         let head = Vec::from([CHANGE, u8::try_from(change.level).expect("levels are few")]);
         Self::from_checked(postcard::to_extend(change, head).expect("a configuration encodes").into())
     }
@@ -170,7 +170,7 @@ impl Batch {
         Self::from_checked([&[START][..], &unix_ns.to_le_bytes()].concat().into())
     }
 
-    /// The time of day in a start; `None` for other batches.
+    /// The time of day in a start entry; `None` for other batches.
     pub fn starts_at(&self) -> Option<u64> {
         if self.bytes()[0] == START { read_u64(self.bytes(), 1) } else { None }
     }
@@ -181,7 +181,7 @@ impl Batch {
         self.bytes()[0] == CHANGE
     }
 
-    /// The lowest [level] of a cluster whose log may hold this batch.
+    /// The lowest [level] that a cluster needs for its log to hold this batch.
     #[inline]
     pub fn level(&self) -> u32 {
         if self.is_change() { u32::from(self.bytes()[1]) } else { level::FIRST_LEVEL }
@@ -243,7 +243,7 @@ impl Batch {
         if self.bytes()[0] == CLIENT { read_u32(self.bytes(), 9).expect("checked by decode") as usize } else { 0 }
     }
 
-    /// Whether it has no commands: true for a no-op, a tick, a change and a start.
+    /// Whether the batch has no commands: true for a no-op, a tick, a change and a start.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -401,7 +401,7 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// Returns the batch with log time `stamp`, in a buffer of its exact size, and starts an empty one.
+    /// Returns the batch with log time `stamp`, in a buffer of its exact size, and starts a new, empty batch.
     pub fn finish(&mut self, stamp: Stamp) -> Batch {
         self.bytes[0] = CLIENT;
         self.bytes[1..9].copy_from_slice(&stamp.time.0.to_le_bytes());
@@ -440,7 +440,7 @@ fn is_batch(bytes: &[u8]) -> bool {
     }
 }
 
-/// The content of a change, if `bytes` are exactly one.
+/// The content of a change, if `bytes` are exactly one valid change.
 #[cold]
 fn read_change(bytes: &[u8]) -> Option<Change> {
     let [CHANGE, level, rest @ ..] = bytes else { return None };

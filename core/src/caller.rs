@@ -25,8 +25,8 @@ pub struct Caller(Option<Arc<[u8]>>);
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct CallerRef<'a>(&'a [u8]);
 
-/// The error for a user name that is too long or has control characters. A shortened name might be that of another
-/// user.
+/// The error for a user name that is too long or has control characters. Such a name is not truncated, because the
+/// result might be another user's name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UserNameError;
 
@@ -114,7 +114,8 @@ impl<'a> CallerRef<'a> {
         Caller((!self.is_anonymous()).then(|| self.0.into()))
     }
 
-    /// The caller in a batch. All methods accept any bytes, so a batch is not checked for each caller in it.
+    /// Wraps the encoded caller in a batch. All methods tolerate arbitrary bytes, so decoding a batch need not validate
+    /// its callers.
     #[inline]
     pub(crate) fn from_bytes(bytes: &'a [u8]) -> Self {
         Self(bytes)

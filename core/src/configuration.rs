@@ -30,8 +30,8 @@ pub struct ConfigurationDraft {
     /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
     /// no-ops first.
     pub index_exclusivity: bool,
-    /// Commits by index: an `Accept` of index i also states that everything up to i - `window` is committed, and has no
-    /// commit index.
+    /// Makes commits implicit: an `Accept` of index i also states that everything up to i - `window` is committed, and
+    /// carries no commit index.
     pub implicit_commit: bool,
     /// Leader leases: the leader answers reads alone for a bounded time, and relies on clocks.
     pub lease: Option<Lease>,
@@ -44,13 +44,14 @@ pub struct ConfigurationDraft {
     pub application: String,
 }
 
-/// A leader lease. A member that acknowledges a heartbeat promises no view of another leader for `duration` by its own
-/// clock. All members must use the same values, so this is not a local setting.
+/// A leader lease. A member that acknowledges a heartbeat does not promise another leader's view for `duration` by its
+/// own clock. All members must use the same values, so this is not a local setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lease {
     /// Duration by the clock of the member that grants the lease.
     pub duration: Span,
-    /// The largest rate error of any member's clock, in millionths. Reads rely on it.
+    /// The largest rate error of any member's clock, in parts per million. The correctness of reads relies on this
+    /// bound.
     pub clock_error_ppm: u32,
 }
 
@@ -66,8 +67,7 @@ impl Lease {
     }
 
     /// How long a leader may rely on the lease by its own clock, from when it sent the heartbeat. Even if the leader's
-    /// clock is slow and the member's clock fast by the configured error, the member's duration is not over before
-    /// that.
+    /// clock is slow and the member's clock fast by the configured error, the lease does not end earlier at the member.
     pub fn relied_on(&self) -> Span {
         let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
         let relied_on = u128::from(self.duration.0) * (million - error) / (million + error);
@@ -133,7 +133,7 @@ pub enum ConfigurationError {
     Level(u32),
     /// A change names another application.
     OtherApplication,
-    /// A change shortens the session lifetime, which is this value.
+    /// A change shortens the session lifetime. The value is the current lifetime.
     ShorterTtl(Span),
     /// A change does not name one disk for each member.
     Disks,
@@ -303,7 +303,7 @@ impl Configuration {
         self.draft.session_ttl
     }
 
-    /// The size above which the store's history is compacted.
+    /// The size in bytes above which the store's history is compacted.
     pub fn history_bytes(&self) -> u64 {
         self.draft.history_bytes
     }
@@ -335,22 +335,22 @@ impl Configuration {
     }
 }
 
-/// The content of a batch that begins a new epoch: all of its configuration.
+/// The content of a batch that begins a new epoch: the epoch's complete configuration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
     /// The number of the new configuration: the current epoch plus one.
     pub epoch: Epoch,
-    /// The cluster has at least this [level] from then on.
+    /// From the new epoch on, the cluster has at least this [level].
     pub level: u32,
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in their order. Empty if they stay the same.
+    /// The disk that votes for each member, in member order. Empty if the disks stay the same.
     pub disks: Vec<DiskNonce>,
-    /// The addresses of each member, in their order. Empty if addresses and members are unchanged.
+    /// The addresses of each member, in member order. Empty if addresses and members are unchanged.
     pub addresses: Vec<Addresses>,
 }
 
 impl Change {
-    /// A change that leaves the members with their disks and addresses as they are.
+    /// A change of settings only. Members, disks and addresses stay as they are.
     pub fn of_settings(epoch: Epoch, draft: ConfigurationDraft) -> Self {
         Self { epoch, level: level::FIRST_LEVEL, draft, disks: Vec::new(), addresses: Vec::new() }
     }

@@ -25,7 +25,7 @@ pub const BOUNDS: [Span; 15] = [
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
     counts: [u64; BOUNDS.len() + 1],
-    /// In nanoseconds. With a million requests always waiting, 64 bits would overflow within hours.
+    /// The sum in nanoseconds. With a million requests always waiting, 64 bits would overflow within hours.
     sum: u128,
 }
 

@@ -9,11 +9,11 @@ use crate::{
 };
 use alloc::vec::Vec;
 
-/// The configurations that a prefix of the log determines: the one that governs its last index, and the next one if its
-/// entry lies within the prefix.
+/// The configurations that a prefix of the log determines: the one that governs its last index, and the next one if the
+/// change that introduces it lies within the prefix.
 ///
-/// An epoch e ends with the first change to epoch e + 1 that it commits. If that is at index i, and the window is W,
-/// then e governs everything up to i + W - 1. Other changes have no effect.
+/// The end of epoch e is set by the first change to epoch e + 1 that is committed in e. If that change is at index i,
+/// and the window is W, then e governs everything up to i + W - 1. Other changes have no effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigurationHistory {
     current: EpochConfiguration,
@@ -29,9 +29,9 @@ pub struct EpochConfiguration {
     /// The [level] of the cluster.
     pub level: u32,
     pub configuration: Configuration,
-    /// The disk that votes for each member, in their order. Empty while the initial disks still vote.
+    /// The disk that votes for each member, in member order. Empty while the initial disks still vote.
     pub disks: Vec<DiskNonce>,
-    /// The addresses of each member, in their order. Empty until a change names them.
+    /// The addresses of each member, in member order. Empty until a change names them.
     pub addresses: Vec<Addresses>,
 }
 
@@ -71,7 +71,7 @@ impl ConfigurationHistory {
         Self { current: EpochConfiguration::genesis(genesis), next: None }
     }
 
-    /// Adds the committed batch after the prefix, at `index`.
+    /// Extends the prefix by the committed batch at `index`.
     #[inline]
     pub fn observe(&mut self, index: Index, batch: &Batch) {
         if self.next.is_some() || batch.is_change() {
@@ -127,13 +127,14 @@ impl ConfigurationHistory {
         self.next.as_ref().unwrap_or(&self.current).level
     }
 
-    /// The history of another cluster that was bootstrapped with the latest configuration in these parts.
+    /// The history of a new cluster whose first configuration is the latest one in `parts`.
     pub fn of_latest(parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let (_, Change { draft, .. }) = parts.into_iter().last()?;
         Configuration::new(draft).ok().map(Self::new)
     }
 
-    /// The history with these parts, if the cluster with the first configuration `genesis` can have it.
+    /// Rebuilds a history from the parts in a snapshot. Returns `None` if they are impossible for a cluster whose first
+    /// configuration is `genesis`.
     pub fn from_parts(genesis: &Configuration, parts: Vec<(Index, Change)>) -> Option<ConfigurationHistory> {
         let genesis = EpochConfiguration::genesis(genesis.clone());
         let mut epochs = parts.into_iter().map(|(first, change)| match change.epoch {

@@ -4,7 +4,7 @@
 use core::{fmt, num::ParseIntError, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-/// The id of a member, from 0 to 63. A change of the configuration may give it to another disk.
+/// The id of a member, from 0 to 63. A change of the configuration may assign the id to another disk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8")]
 pub struct NodeId(pub u8);
@@ -106,7 +106,7 @@ impl NodeSet {
 
     /// Every subset, the empty one first.
     pub fn subsets(self) -> impl Iterator<Item = NodeSet> {
-        // Without the gaps between the members, this counts up by one.
+        // This increments a binary counter that consists only of the members' bits.
         let next = move |last: &NodeSet| (*last != self).then(|| NodeSet(last.0.wrapping_sub(self.0) & self.0));
         core::iter::successors(Some(Self::EMPTY), next)
     }
@@ -147,7 +147,8 @@ impl Epoch {
 /// only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
-    /// Higher in each attempt to lead. The upper bits are the epoch, so that every comparison of views respects it.
+    /// Increases with each election attempt. The upper bits are the epoch, so that every comparison of views compares
+    /// epochs first.
     pub round: u64,
     /// The only node that may lead this view.
     pub node: NodeId,
@@ -169,7 +170,7 @@ impl View {
         View { round: u64::from(epoch.0) << Self::ROUND_BITS, node: NodeId(0) }
     }
 
-    /// The epoch whose configuration decides about this view.
+    /// The epoch whose configuration governs this view.
     pub fn epoch(self) -> Epoch {
         Epoch((self.round >> Self::ROUND_BITS) as u32)
     }
@@ -180,7 +181,7 @@ impl View {
     }
 }
 
-/// Epoch 0 is left out, as in `4.n1`; later ones are named first, as in `2:4.n1`.
+/// Epoch 0 is left out, as in `4.n1`; later epochs are a prefix, as in `2:4.n1`.
 impl fmt::Display for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.epoch() > Epoch::ZERO {
@@ -244,7 +245,7 @@ pub struct DiskNonce(pub u128);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
-/// A client's connection. The driver numbers them and never reuses a number within one incarnation.
+/// A client's connection. The driver numbers connections and never reuses a number within one incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConnectionId(pub u64);
 
@@ -263,7 +264,8 @@ impl ConnectionId {
 /// The id of a session: the position in the log at which it was registered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the batch that registered it. A restored cluster counts it from its first revision.
+    /// The index of the batch that registered it. In a restored cluster, this index is shifted so that it starts at the
+    /// cluster's first revision.
     pub index: Index,
     /// The position within that batch.
     pub position: u32,

@@ -6,14 +6,14 @@
 //! | 2 | nothing: it is the step with which tests and the simulator exercise an upgrade |
 //!
 //! Each member announces the highest level of its program in its `Hello`. A leader proposes an entry of a higher level
-//! only if every member that it knows supports it. A [change](crate::configuration::Change) of that level raises the
-//! level of the cluster permanently. Until then each member can be downgraded.
+//! only if every member known to the leader supports that level. A [change](crate::configuration::Change) of that level
+//! raises the level of the cluster permanently. Until then each member can be downgraded.
 //!
 //! # Why an older program does no harm
-//! - *On the wire* it cannot read an entry of a higher level, and closes the link. So it never passes that entry, and
-//!   votes only in the epochs before. Members that know the entry refuse its links.
-//! - *On disk* it would take a record that it cannot read for damage. So before such a record, or a snapshot that
-//!   contains the entry, reaches the disk, the directory is marked, and older programs refuse it
+//! - *On the wire*, an older program cannot read an entry of a higher level, and closes the link. So it never gets past
+//!   that entry, and votes only in earlier epochs. Members that know the entry refuse its links.
+//! - *On disk*, an older program would mistake a record that it cannot read for damage. So before such a record, or a
+//!   snapshot that contains the entry, reaches the disk, the directory is marked, and older programs refuse it
 //!   ([`Journal::mark`](crate::journal::Journal::mark)).
 //!
 //! Formats are stable. `core/tests/levels/` has a data directory of each level, which every later program must open.

@@ -30,13 +30,13 @@ pub struct InForce {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct BootstrapInfo {
     pub cluster: ClusterId,
-    /// The disks of its initial members, in their order.
+    /// The disks of its initial members, in member order.
     pub disks: Vec<DiskNonce>,
-    /// The hash of the first configuration, and of the backup that the cluster was restored from, if it was.
+    /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     pub genesis: u64,
 }
 
-/// The configuration under which a node votes, with the disks that it knows.
+/// The configuration under which a node votes, with the disks known to that node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Roster {
     /// The node that answers.
@@ -72,7 +72,8 @@ pub enum Setting {
     Quorum(QuorumSpec),
     Window(u64),
     Lease(Option<Lease>),
-    /// It may only grow, because clients keep their sessions alive by the value that they got at registration.
+    /// The session lifetime may only grow, because clients keep their sessions alive according to the value that they
+    /// got at registration.
     SessionTtl(Span),
     HistoryBytes(u64),
     IndexExclusivity(bool),
@@ -99,13 +100,13 @@ impl Setting {
 pub struct Edit {
     /// The learners with these ids become members. Ids that are members already stay as they are.
     pub add: NodeSet,
-    /// The learners with these ids get the votes of the members with the same ids.
+    /// The learners with these ids replace the members with the same ids as voters.
     pub replace: NodeSet,
     pub remove: NodeSet,
     /// New addresses of members. Those that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
-    /// The cluster gets at least this [level](crate::level).
+    /// Raises the cluster to at least this [level](crate::level).
     pub level: u32,
 }
 
@@ -120,7 +121,7 @@ pub enum EditError {
     NotJoined(NodeId),
     /// Both members would have this address.
     SameAddress(NodeId, NodeId, String),
-    /// The quorum system describes each member, and the edit changes the members without a new one.
+    /// The quorum system names individual members, and the edit changes the members without giving a new quorum system.
     NeedsQuorum(QuorumSpec),
     Invalid(ConfigurationError),
 }
@@ -156,14 +157,14 @@ impl core::error::Error for EditError {}
 /// The state of a change, as a roster shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeProgress {
-    /// It may still take effect.
+    /// The change may still take effect.
     Pending,
-    /// It is in force. If it names the disks, the first entry of its epoch is committed too, so that the disks of
-    /// removed members may be destroyed.
+    /// The change is in force. If it names the disks, the first entry of its epoch is committed too, so that the disks
+    /// of removed members may be destroyed.
     Done,
-    /// Another change has begun its epoch, so it never takes effect.
+    /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
-    /// Later changes hide whether it took effect.
+    /// Later changes hide whether this change took effect.
     Unknown,
 }
 
@@ -192,7 +193,7 @@ impl Roster {
         checked.map(|_| Some(change)).map_err(EditError::Invalid)
     }
 
-    /// The change that begins the next epoch, and names all disks and addresses. It leaves everything as it is.
+    /// A change that begins the next epoch with the current configuration, and lists all disks and addresses.
     pub fn as_change(&self) -> Change {
         Change { draft: self.in_force.draft.clone(), ..self.change_to(&self.voters) }
     }
@@ -209,7 +210,7 @@ impl Roster {
         }
     }
 
-    /// Whether the configuration in force is that of `change`. The node may know further addresses.
+    /// Whether the configuration in force is that of `change`. The roster may have additional addresses.
     pub fn shows(&self, change: &Change) -> bool {
         let Change { draft, disks, addresses, .. } = self.as_change();
         let has_addresses = change.addresses.iter().zip(addresses).all(|(set, shown)| set.or(&shown) == shown);
@@ -232,7 +233,8 @@ impl Roster {
         for id in edit.replace.iter() {
             let old = voters.get_mut(&id).ok_or(EditError::NoMember(id))?;
             let new = learner(id)?;
-            // Members may reach each other through proxies, so only another client address shows another machine.
+            // Members may reach each other through proxies, so only a different client address shows that the disk is
+            // on another machine.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
             *old = RosterDisk { addresses, ..new.clone() };
@@ -245,7 +247,8 @@ impl Roster {
             let disk = voters.get_mut(id).ok_or(EditError::NoMember(*id))?;
             disk.addresses = moved.or(&disk.addresses);
         }
-        // Addresses for clients of etcd may be local ones, which are the same on every machine.
+        // Addresses for etcd clients are not compared: they may be local addresses, which are the same on every
+        // machine.
         let own =
             |disk: &RosterDisk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
         let is_new = |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
@@ -270,7 +273,7 @@ mod tests {
         RosterDisk { nonce: DiskNonce(number.into()), addresses, silent: None, commit_index: None }
     }
 
-    /// Three members. New disks have joined as n1 at its address, as n2 at another one, and as n4.
+    /// Three members. New disks have joined as n1 at n1's address, as n2 at a new address, and as n4.
     fn roster(quorum: &str) -> Roster {
         let members = vec![NodeId(0), NodeId(1), NodeId(2)];
         let draft = ConfigurationDraft { members, quorum: quorum.parse().unwrap(), ..Default::default() };

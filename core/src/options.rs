@@ -24,21 +24,21 @@ pub struct NodeConfig {
     pub options: Options,
 }
 
-/// The local settings of a node. [`Options::check`] tests them.
+/// The local settings of a node. [`Options::check`] validates them.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Options {
     /// Interval between a leader's heartbeats.
     pub heartbeat: Span,
-    /// How long a follower waits for a silent leader before it starts an election. A random part of up to the same
-    /// length is added. If the link to the leader broke, it waits only for a quarter of this or two heartbeats,
+    /// How long a follower waits for a silent leader before it starts an election. A random delay of up to the same
+    /// length is added. If the link to the leader broke, it waits only for a quarter of this timeout or two heartbeats,
     /// whichever is longer.
     pub election_timeout: Span,
     /// Maximum number of requests in one batch.
     pub max_batch: usize,
     /// Maximum payload bytes in one batch. A single larger request gets a batch of its own.
     pub max_batch_bytes: usize,
-    /// The least time for which a leader holds a batch open for more requests. With zero, the adaptive batching delay
-    /// decides alone: it waits only for clients that were recently active, and a millisecond at most.
+    /// The minimum time for which a leader holds a batch open for more requests. With zero, the adaptive batching delay
+    /// decides alone: it waits only for clients that were recently active, and for at most a millisecond.
     pub batch_interval: Span,
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     pub explicit_commit: bool,
@@ -56,36 +56,38 @@ pub struct Options {
     /// Requests that take at least this long are reported, with the time spent in each phase. Zero turns the reports
     /// off.
     pub slow_request: Span,
-    /// Maximum number of leader reads, and of quorum reads, that wait to be confirmed or for the log to be applied.
-    /// Also the maximum number of reads of both kinds that then wait to be answered.
+    /// Maximum number of reads that wait to be confirmed or for the log to be applied. The limit applies to leader
+    /// reads and quorum reads separately. It also limits the total number of reads of both kinds that then wait to be
+    /// answered.
     pub reads_max: usize,
     /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
-    /// of that one. So the data that a restart reads, and the size of the log in memory and on disk, follow the size of
-    /// the state, and snapshots never write more bytes than the log itself. Another one follows a compaction that
-    /// discards this many bytes of history, and at least half as many as remain in the state. Zero turns both rules
-    /// off.
+    /// of that snapshot. So the data that a restart reads, and the size of the log in memory and on disk, are
+    /// proportional to the size of the state, and snapshots never write more bytes than the log itself. A snapshot also
+    /// follows a compaction that discards this many bytes of history, and at least half as many as remain in the state.
+    /// Zero turns both rules off.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half of that a snapshot is taken regardless of the interval. At the
     /// limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all
     /// batches written during the transfer of a snapshot to a peer. Otherwise a newer snapshot replaces the one being
     /// sent, and the transfer starts again.
     pub length: u64,
-    /// Maximum bytes of batches in the log, with the same consequences. Memory, disk space and the duration of a
-    /// restart grow with it.
+    /// Maximum bytes of batches in the log, enforced in the same way as `length`. Memory, disk space and the duration
+    /// of a restart grow with it.
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
-    /// This node supports levels of the cluster up to this one. With a lower value than the default it behaves like an
-    /// older version, and the cluster stays compatible with that.
+    /// The highest cluster level that this node supports. With a value below the default, the node behaves like an
+    /// older version, and the cluster stays compatible with that version.
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
     /// The addresses of the members, this one included. Once a change of the configuration names addresses, those take
     /// precedence. This node only passes them on.
     pub addresses: BTreeMap<NodeId, Addresses>,
-    /// How this node was started, if the driver provides it. Other members get it, and show it to operators.
+    /// How this node was started, if the driver provides it. Other members receive this information, and show it to
+    /// operators.
     pub launch: Option<Box<Launch>>,
 }
 
@@ -94,7 +96,7 @@ pub struct Options {
 pub enum Thrifty {
     /// Every batch is sent to all members.
     Off,
-    /// Only a quorum.
+    /// A batch is first sent to a quorum only.
     On,
     /// Whichever is faster. A leader that runs phase 2 itself measures both; a delegate sends to all.
     #[default]
@@ -104,23 +106,23 @@ pub enum Thrifty {
 /// Which members run phase 2 for a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Delegate {
-    /// None: the leader sends every batch to all members itself.
+    /// No delegates: the leader sends every batch to all members itself.
     #[default]
     None,
     /// This many other members, in rotation.
     Rotate(u8),
-    /// The follower that forwarded the requests. The leader itself for requests of its own clients.
+    /// The follower that forwarded the requests. The leader runs phase 2 itself for requests of its own clients.
     Forwarder,
 }
 
 /// What a follower does with commands and leader reads of its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Participant {
-    /// It refers the client to the leader.
+    /// The follower refers the client to the leader.
     #[default]
     Redirect,
-    /// It forwards a command to the leader, and replies when it has executed it. For a read, it asks the leader for a
-    /// read index, and replies when it has executed the log up to there.
+    /// The follower forwards a command to the leader, and replies once it has executed the command. For a read, it asks
+    /// the leader for a read index, and replies when it has executed the log up to there.
     Forward,
 }
 
@@ -300,8 +302,9 @@ impl Options {
         }
     }
 
-    /// The time between a leader's heartbeats: `heartbeat`, or half the lease if that would lapse between two of them.
-    /// A change of the configuration can bring a lease that the options of some members do not suit.
+    /// The time between a leader's heartbeats: `heartbeat`, or half the lease if the lease would otherwise lapse
+    /// between two heartbeats. A configuration change can introduce a lease that is too short for the `heartbeat` of
+    /// some members.
     pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
         let too_short = configuration.lease().map(|lease| lease.relied_on()).filter(|lease| *lease <= self.heartbeat);
         too_short.map_or(self.heartbeat, |lease| Span(lease.0 / 2))

@@ -2,7 +2,7 @@
 //!
 //! It is a driver like any other, and uses only the public interface of [`Node`]. Nothing happens by itself and nothing
 //! is random. [`RamCluster::request`] and [`RamCluster::run_for`] deliver all messages at once; the other methods and
-//! the public fields let a test decide about single messages, disk operations and timers. The simulator has its own
+//! the public fields let a test control individual messages, disk operations and timers. The simulator has its own
 //! driver, with latencies and faults.
 //!
 //! The methods panic if a node id does not exist, or if the nodes never become idle.
@@ -25,7 +25,7 @@ use alloc::{
 };
 use bytes::Bytes;
 
-/// More steps than this at one instant are an endless loop.
+/// More steps than this at one instant count as an endless loop.
 const STEPS_MAX: usize = 20_000;
 
 /// Nodes with the service `S` on disks of type `D`. The observer `O` sees their outputs.
@@ -55,14 +55,14 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
 /// A node and its disk.
 #[derive(Clone, Debug)]
 pub struct RamMember<S, D> {
-    /// `None` while it is down.
+    /// `None` while the node is down.
     pub node: Option<Node<S>>,
     pub disk: D,
     /// Disk operations that are not performed yet.
     pub pending: VecDeque<(OpId, DiskAction)>,
     /// Whether pending operations wait for [`RamCluster::perform_disk`].
     pub is_disk_paused: bool,
-    /// How often the node was started.
+    /// How many times the node was started.
     pub starts: u64,
 }
 
@@ -80,7 +80,7 @@ pub struct Envelope {
     pub message: PeerMessage,
 }
 
-/// Sees each step of each node, before the cluster performs its outputs.
+/// Sees each step of each node, before the cluster acts on the step's outputs.
 pub trait StepObserver {
     fn observe(&mut self, step: &NodeStep<'_>);
 }
@@ -94,7 +94,7 @@ pub struct NodeStep<'a> {
     pub node: NodeId,
     pub outputs: &'a [Output],
     pub is_disk_paused: bool,
-    /// Whether a message to this peer arrives.
+    /// Whether a message to the given peer would arrive.
     pub reaches: &'a dyn Fn(NodeId) -> bool,
 }
 
@@ -185,7 +185,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Processes.
 
-    /// Gives a node that is down a new disk, on which `actions` are performed. The id may be a new one.
+    /// Replaces the disk of a stopped node by an empty one, and performs `actions` on it. The id may be new to the
+    /// cluster.
     pub fn replace_disk(&mut self, id: NodeId, actions: impl IntoIterator<Item = DiskAction>) {
         self.members.resize_with(self.members.len().max(usize::from(id.0) + 1), RamMember::default);
         let member = self.member(id);
@@ -252,8 +253,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         self.run_while(until, ids, |_| true);
     }
 
-    /// Fires the timers of `ids` in their order up to `until`. Before each of them, `should_continue` may act or end
-    /// the run.
+    /// Fires the timers of `ids` in time order, up to `until`. Before each timer it calls `should_continue`, which may
+    /// act on the cluster or end the run.
     fn run_while(&mut self, until: Time, ids: NodeSet, mut should_continue: impl FnMut(&mut Self) -> bool) {
         let mut steps = 0;
         while should_continue(self) {
@@ -268,7 +269,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Advances the time to the next deadline of a node, and wakes it. Returns false if it has none.
+    /// Advances the time to the next deadline of a node, and wakes it. Returns false if the node has no deadline.
     pub fn wake(&mut self, id: NodeId) -> bool {
         let Some((time, _)) = self.node(id).and_then(Node::deadline) else { return false };
         self.now = self.now.max(time);
@@ -291,7 +292,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Single steps. A node that is down ignores them.
 
-    /// Feeds one input, and ends the loop iteration unless the turn is held.
+    /// Feeds one input, and ends the loop iteration unless `holds_turn` is set.
     pub fn step(&mut self, id: NodeId, input: Input) {
         self.feed(id, input);
         if !self.holds_turn {
@@ -299,7 +300,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Ends a loop iteration, and runs those that follow without waiting, with their disk operations.
+    /// Ends a loop iteration, then runs further iterations and their disk operations until the node has to wait.
     pub fn finish_turn(&mut self, id: NodeId) {
         for _ in 0..STEPS_MAX {
             let Some(node) = self.node(id) else { return };

@@ -1,22 +1,22 @@
 //! Rebuilds the state of a cluster that has lost its quorum permanently, from the surviving disks.
 //!
 //! The members of these disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
-//! they are read like the disk of a member that starts, and each index is decided as a candidate decides it in phase 1
-//! ([`choice`](crate::replica::choice)). The result is a state like that of a backup. It bootstraps a new cluster
-//! ([`backup`](crate::backup)).
+//! each disk is read as at the start of a member, and each index is decided as a candidate decides it in phase 1
+//! ([`choice`](crate::replica::choice)). The result is a state like that of a backup. That state bootstraps a new
+//! cluster ([`backup`](crate::backup)).
 //!
 //! # Why nothing acknowledged is lost
 //! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the other
 //! members contain no phase 2 quorum. Then each phase 2 quorum has a sealed disk. So everything that was ever chosen is
 //! found, and the rest of the old cluster chooses nothing more, even if it still runs.
 //!
-//! That holds for each epoch in turn. The next one begins only when all entries up to the boundary are chosen, and then
-//! they are found here as well. From there on, the quorums of the next configuration count. A disk that has not entered
-//! that epoch has accepted nothing in it, and never will. For each member, only the disk that votes in the epoch
-//! counts.
+//! That holds for each epoch in turn. The next epoch begins only when all entries up to the boundary are chosen, and
+//! recovery then finds those entries too. From there on, the quorums of the next configuration count. A disk that has
+//! not entered that epoch has accepted nothing in it, and never will. For each member, only the disk that votes in the
+//! epoch counts.
 //!
 //! This is also why the seal comes first. A disk that is read before it is sealed may accept a batch in between, and
-//! that is then missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was
+//! that batch would be missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was
 //! read.
 //!
 //! # When acknowledged writes may be lost
@@ -49,7 +49,7 @@ pub struct SurvivingDisk<S> {
     pub identity: Identity,
     /// Whether the disk was sealed when it was read.
     pub is_sealed: bool,
-    /// When the disk was last written, in nanoseconds since 1970. Known from its seal.
+    /// When the disk was last written, in nanoseconds since 1970. The disk's seal records this.
     pub written: Option<u64>,
     /// The member's complete phase 1 response.
     answer: Answer,
@@ -97,13 +97,13 @@ pub fn identity_in(disk: &mut dyn ReadDisk) -> Result<Identity, JournalError> {
 pub enum RecoveryError {
     /// This disk has never been part of a running cluster.
     NotBootstrapped(NodeId),
-    /// This disk belongs to another cluster than the first one.
+    /// This disk belongs to a different cluster than the first disk.
     OtherCluster(NodeId),
-    /// Two of the disks are one disk of this member, or copies of it.
+    /// The same disk of this member was given twice, directly or as a copy.
     Twice(NodeId),
     /// This disk was not sealed when it was read.
     NotSealed(NodeId),
-    /// No disk has an undamaged snapshot, or a log from the beginning on.
+    /// No disk has an undamaged snapshot, or a log that starts at the first index.
     NoState,
 }
 
@@ -138,12 +138,12 @@ pub struct Recovery<S> {
     /// The cluster, and the disks that voted in its first epoch, in the order of their members.
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     disks: BTreeMap<DiskNonce, Answer>,
-    /// The answers of the disks that vote in `epoch`, and an empty one for each that is given up.
+    /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
     voters: BTreeMap<NodeId, Answer>,
     epoch: Option<Epoch>,
     given_up: NodeSet,
     unsealed: NodeSet,
-    /// The furthest snapshot at first, then the state after each decided index.
+    /// Initially the snapshot with the highest index, then the state after each decided index.
     state: Option<(Machine<S>, ConfigurationHistory)>,
     /// One past the last index on any disk.
     end: Index,
@@ -208,7 +208,9 @@ impl<S: Service> Recovery<S> {
             None => {
                 let quorums = history.ahead(machine.applied()).configuration.quorums();
                 let batch = decide(index, quorums, self.known, &self.voters, None).batch()?.clone();
-                let is_certain = || holds(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index);
+                let is_certain = || {
+                    holds_without_conflict(&self.voters, index, batch.digest()) && !is_superseded(&self.voters, index)
+                };
                 if !self.given_up.is_empty() && !is_certain() {
                     return None;
                 }
@@ -244,7 +246,7 @@ impl<S: Service> Recovery<S> {
         machine.applied().next() >= self.end && self.given_up.is_empty() && is_clear
     }
 
-    /// The members whose disk votes at the next index, and is neither added nor declared lost.
+    /// The members whose disk votes at the next index but has been neither added nor declared lost.
     pub fn missing(&self) -> NodeSet {
         let here: NodeSet = self.voters.keys().copied().collect();
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(here))
@@ -266,7 +268,7 @@ impl<S: Service> Recovery<S> {
         self.bootstrapped.as_ref().map(|(cluster, _)| *cluster)
     }
 
-    /// Returns the state, to be the beginning of a new cluster.
+    /// Returns the state, as the initial state of a new cluster.
     pub fn finish(self) -> Result<(Machine<S>, ConfigurationHistory), RecoveryError> {
         match self.unsealed.iter().next() {
             Some(node) => Err(RecoveryError::NotSealed(node)),
@@ -280,8 +282,8 @@ impl<S: Service> Recovery<S> {
     }
 }
 
-/// Whether a disk holds a later batch of a higher view than any batch at `index`. The leader of that view may have
-/// decided another batch here.
+/// Whether any disk holds a batch after `index` whose view is higher than that of every batch at `index`. The leader of
+/// that view may have decided on a different batch at `index`.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
     let here = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();
@@ -289,8 +291,8 @@ fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     later.map(|(_, entry)| view(entry)).max() > here
 }
 
-/// Whether a disk holds this batch, and none has lost a later one at the same index.
-fn holds(answers: &BTreeMap<NodeId, Answer>, index: Index, digest: Digest) -> bool {
+/// Whether some disk holds this batch at `index`, and no disk has lost the payload of a different batch there.
+fn holds_without_conflict(answers: &BTreeMap<NodeId, Answer>, index: Index, digest: Digest) -> bool {
     let entries: Vec<_> = answers.values().filter_map(|answer| answer.entries.get(&index)).collect();
     let is_here = entries.iter().any(|entry| entry.accepted.as_ref().is_some_and(|(_, held)| held.digest() == digest));
     is_here && !entries.iter().any(|entry| entry.unknown.is_some_and(|unknown| unknown.digest != digest))

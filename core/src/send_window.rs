@@ -1,30 +1,33 @@
 //! Flow control in bytes: a send window that follows the measured rate of a bottleneck.
 //!
-//! The sender reports each flight and its acknowledgement. From the delay between the two, the window finds the
-//! bytes in flight that keep the bottleneck busy and its queue short, as BBR does for TCP. It does not know what the
-//! bottleneck is, so the same code serves a link, a follower, and the whole path of a commit.
+//! The sender reports each transmission (a *flight*) and its acknowledgement. From the delay between the two, the send
+//! window estimates how many bytes in flight keep the bottleneck busy and its queue short, as BBR does for TCP. It does
+//! not know what the bottleneck is, so the same code serves a link, a follower, and the whole path of a commit.
 //!
-//! - The *rate* is the bytes that were in flight, divided by the delay of the last of them. A sender that uses less
-//!   than half of the window does not load the bottleneck, so its samples only raise the rate, unless they are late.
-//! - The *base delay* is the least delay seen. The window holds the bytes that the rate moves in the base delay and
-//!   the target delay. The base delay counts twice, up to two target delays, because a write may just miss a group
-//!   commit.
-//! - The window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass at
-//!   any rate.
-//! - The base delay expires with its *period*. The window then shrinks to [`WINDOW_MIN`] for one round trip, so that
-//!   the next sample sees an empty queue. Periods follow the clock, so all windows of a member drain together.
-//! - The two directions of a link *share* one round trip, and the window that permits more delay starves the other. So
-//!   both permit the same delay then, and keep their base delay, because a sample would measure the other's queue.
+//! - The *rate* is the number of bytes that were in flight, divided by the delay of the last of them. A sender that
+//!   uses less than half of the send window does not load the bottleneck, so its samples can only raise the rate,
+//!   unless they exceed the permitted delay.
+//! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the sum of base delay and
+//!   target delay. The base delay is added a second time, capped at two target delays, because a write may just miss a
+//!   group commit.
+//! - The send window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass
+//!   at any rate.
+//! - The base delay expires at the end of each *period*. The send window then shrinks to [`WINDOW_MIN`] for one round
+//!   trip, so that the next sample sees an empty queue. Periods are aligned to the clock, so all send windows of a
+//!   member drain together.
+//! - When both directions of a link are busy, they *share* one round trip, and the send window that permits more delay
+//!   would starve the other. So in that case both permit the same delay. They also keep their base delay, because a new
+//!   sample would measure the other direction's queue.
 //!
-//! A window only delays sending. No rule of safety depends on it.
+//! A send window only delays sending. Safety does not depend on it.
 
 use crate::time::{Span, Time};
 use alloc::collections::VecDeque;
 
-/// The smallest window in bytes. Every window has this much in addition to its share of the rate, so that senders with
-/// a common bottleneck converge to equal shares.
+/// The smallest send window in bytes. Every send window has this much in addition to its share of the rate, so that
+/// senders with a common bottleneck converge to equal shares.
 pub const WINDOW_MIN: u64 = 4 << 10;
-/// The window before the first sample, in bytes.
+/// The send window before the first sample, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
 /// The length of a period, in election timeouts.
 const PERIOD: u64 = 4;
@@ -38,16 +41,16 @@ pub(crate) struct SendWindow {
     /// The queueing delay to aim at.
     target: Span,
     period: Span,
-    /// The largest window in bytes.
+    /// The largest send window in bytes.
     limit_max: u64,
     limit: u64,
     /// Bytes per second; zero before the first sample.
     rate: u64,
-    /// Whether the rate is that of the bottleneck, and not that of the sender or of slow start.
+    /// Whether `rate` was limited by the bottleneck, rather than by the sender or by slow start.
     is_saturated: bool,
     /// The base delay, and when it expires.
     base: Option<(Span, Time)>,
-    /// Whether its round trip has been shared since the base delay last expired.
+    /// Whether the round trip has been shared with the opposite direction since the base delay last expired.
     is_shared: bool,
     flights: VecDeque<Flight>,
     in_flight: u64,
@@ -58,7 +61,7 @@ struct Flight {
     number: u64,
     at: Time,
     bytes: u64,
-    /// Bytes that were in flight before it.
+    /// Bytes that were in flight when this flight was sent.
     ahead: u64,
 }
 
@@ -111,7 +114,8 @@ impl SendWindow {
         self.is_saturated.then(|| Span(scale(bytes, SECOND, self.rate)))
     }
 
-    /// Another window fills a queue in which the acknowledgements of this one wait.
+    /// Records that the round trip is shared: another send window fills a queue in which this window's acknowledgements
+    /// wait.
     pub fn share(&mut self, now: Time) {
         self.is_shared = true;
         if let Some((_, expires)) = &mut self.base {
@@ -119,14 +123,14 @@ impl SendWindow {
         }
     }
 
-    /// Records that `bytes` are sent under `number`.
+    /// Records that `bytes` are sent as flight `number`.
     #[inline]
     pub fn send(&mut self, now: Time, number: u64, bytes: u64) {
         self.flights.push_back(Flight { number, at: now, bytes, ahead: self.in_flight });
         self.in_flight += bytes;
     }
 
-    /// Ends all flights up to `number`.
+    /// Acknowledges all flights up to `number`.
     #[inline]
     pub fn acknowledge(&mut self, now: Time, number: u64) {
         while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
@@ -222,7 +226,7 @@ mod tests {
         let mut path = Path::new();
         for (rate, base) in [(2_500_000, 1), (100_000_000, 1), (200_000, 1), (10_000_000, 100), (2_500_000, 10)] {
             let base = Span::millis(base);
-            // The old window drains first, at the new rate.
+            // The old send window drains first, at the new rate.
             path.run(rate, base);
             let drained = path.free;
             while path.now < drained {

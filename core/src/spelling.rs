@@ -1,14 +1,14 @@
 //! Finds the known word that a misspelt one probably means, for errors that end in "did you mean ...?".
 //!
-//! It is here because the simulator's scenario files and the configuration files of `ios` both need it, and the core is
-//! their only common dependency.
+//! This module is in the core because the simulator's scenario files and the configuration files of `ios` both need it,
+//! and the core is their only common dependency.
 
 use alloc::{vec, vec::Vec};
 
-/// Longer words are compared by this many characters, so that the cost is bounded whatever the input is.
+/// Only this many characters of a word are compared, so that the cost is bounded for any input.
 const COMPARED_MAX: usize = 64;
 
-/// The known name that is most similar to `word`, if at most one in three letters is wrong. Case does not count.
+/// The known name that is most similar to `word`, if at most one in three letters is wrong. Case is ignored.
 pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let limit = (word.chars().count() / 3).max(1);
     let distances = known.into_iter().map(|name| (distance(word, name), name));

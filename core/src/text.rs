@@ -2,7 +2,7 @@
 //! it, so a line from one can be searched for in the others.
 //!
 //! A line starts with the variant's name. Common fields (view, index, digest) follow by position, all others as
-//! `key=value`, and a flag is a word that is present or absent. Of a payload only the length is printed.
+//! `key=value`, and a flag is a word that is present or absent. For a payload, only the length is printed.
 
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet},

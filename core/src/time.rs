@@ -22,7 +22,7 @@ impl Time {
     /// Later than any deadline.
     pub const NEVER: Time = Time(u64::MAX);
 
-    /// The earlier of two times, if there are any.
+    /// The earlier of two optional times; `None` only if both are `None`.
     #[inline]
     pub fn earlier(one: Option<Time>, other: Option<Time>) -> Option<Time> {
         match (one, other) {
@@ -41,7 +41,7 @@ impl Time {
 
 impl Span {
     pub const ZERO: Span = Span(0);
-    /// Longer than any run: the timeout of a request without one.
+    /// Longer than any run. It is the timeout of requests that never time out.
     pub const FOREVER: Span = Span(u64::MAX);
 
     #[inline]

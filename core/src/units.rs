@@ -1,7 +1,8 @@
 //! Durations and sizes in human-readable form: in options, variables, `ios.toml` and text commands.
 //!
-//! This is in the core, which has no floats and so no library for it, because the store's text commands need it too.
-//! Scenario files do not use it. They keep the narrow text form of [`Span`], which has one spelling for each unit.
+//! The parser is in the core because the store's text commands need it too. It uses no library because the core has no
+//! floats. Scenario files do not use it. They keep the stricter text form of [`Span`], which has one spelling for each
+//! unit.
 
 use crate::time::Span;
 use core::fmt;
@@ -11,7 +12,7 @@ type Unit = (&'static [&'static str], u64);
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Case counts, because other programs read `M` as a month.
+/// Time units are case-sensitive, because other programs read `M` as a month.
 const TIME_UNITS: [Unit; 8] = [
     (&["w", "week", "weeks"], 7 * 24 * 3600 * SECOND),
     (&["d", "day", "days"], 24 * 3600 * SECOND),
@@ -23,7 +24,7 @@ const TIME_UNITS: [Unit; 8] = [
     (&["ns"], 1),
 ];
 
-/// Case does not count. The short names mean what they mean in Kubernetes.
+/// Size units are case-insensitive. The short names have the same meaning as in Kubernetes.
 const SIZE_UNITS: [Unit; 9] = [
     (&["", "B", "byte", "bytes"], 1),
     (&["kB", "k"], 1_000),
@@ -41,7 +42,7 @@ const SIZE_UNITS: [Unit; 9] = [
 pub enum UnitError {
     NotDuration,
     NotSize,
-    /// The number of nanoseconds or bytes has more than 64 bits.
+    /// The number of nanoseconds or bytes does not fit in 64 bits.
     TooLarge,
 }
 
@@ -76,8 +77,8 @@ pub fn duration(text: &str) -> Result<Span, UnitError> {
     }
 }
 
-/// Like [`duration`], but a number alone counts seconds, as it does for `sleep` and `etcdctl`. This is for commands.
-/// Settings need their unit, because those of etcd count milliseconds.
+/// Like [`duration`], but a number without a unit means seconds, as it does for `sleep` and `etcdctl`. This is for
+/// commands. Settings require a unit, because etcd's settings are in milliseconds.
 pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
     match Decimal::take(text.trim()) {
         Some((number, "")) => number.times(SECOND).map(Span).ok_or(UnitError::TooLarge),
@@ -102,7 +103,7 @@ struct Decimal<'t> {
 }
 
 impl<'t> Decimal<'t> {
-    /// With this many digits after the point, the product with any unit has less than 128 bits.
+    /// Maximum number of digits after the point, so that the product with any unit fits in 128 bits.
     const FRACTION_MAX: usize = 18;
 
     /// The number at the start of `text`, and the text after it without leading spaces.

@@ -27,7 +27,7 @@ pub fn formatted(members: u8, seal: Seal) -> Cluster {
     Cluster::formatted(configuration, options, Store::default(), Sent::default())
 }
 
-/// Advances the time to the next deadline of a node, which then does all that is due. Its messages stay in transit.
+/// Advances the time to the next deadline of a node, which then performs all due work. Its messages stay in transit.
 pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     if let Some((time, _)) = cluster.node(id).and_then(|node| node.deadline()) {
         cluster.finish_turn(id);
@@ -35,7 +35,8 @@ pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     }
 }
 
-/// The messages that nodes have sent. Each, and each reply, must fit a frame and survive encoding and decoding.
+/// The messages that nodes have sent. Each message and each client reply must fit a frame and survive encoding and
+/// decoding.
 #[derive(Clone, Debug, Default)]
 pub struct Sent(pub Vec<Envelope>);
 

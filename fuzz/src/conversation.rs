@@ -66,7 +66,7 @@ fn roles(role: u8) -> (NodeId, [NodeId; 2]) {
     if role.is_multiple_of(2) { (LEADER, [FOLLOWER, THIRD]) } else { (FOLLOWER, [LEADER, THIRD]) }
 }
 
-/// Takes a frame off the front of `rest`, limited by its lengths.
+/// Removes one frame from the front of `rest`, as long as its length fields say, and decodes it.
 fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
     let frame = with_checksums::<M>(rest);
     *rest = &rest[frame.len().min(rest.len())..];
@@ -77,7 +77,8 @@ fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
 struct Fixture {
     cluster: Cluster,
     session: SessionId,
-    /// The cluster with only the leader, and with only the follower, because each input copies one.
+    /// Two copies of the cluster, one with only the leader and one with only the follower. Each input clones one of
+    /// them.
     isolated: [Cluster; 2],
 }
 
@@ -108,8 +109,9 @@ fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
     cluster.step(LEADER, Input::Client { connection: CLIENT, request: ClientRequest::new(0, write) });
 }
 
-/// The messages that the leader and a follower receive while a client writes, during an election, and when a member
-/// returns that has missed a few entries, or more than any log still holds; and the requests of a client.
+/// Samples: a client's requests, and the messages that the leader and a follower receive in four situations. These are
+/// a client's writes, an election, the return of a member that has missed a few entries, and the return of a member
+/// that has missed more than any log still holds.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let session = fixture().session;
     let writing = recorded(|cluster| {
@@ -192,7 +194,8 @@ fn client_requests() -> Vec<u8> {
 /// Maximum number of messages in a sample.
 const SAMPLE_MESSAGES_MAX: usize = 24;
 
-/// Records the messages that the leader and the follower receive while `run` runs, each as an input.
+/// Records the messages that the leader and the follower receive while `run` runs, and returns one fuzz input for each
+/// of the two.
 fn recorded(run: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
     let mut cluster = fixture().cluster.clone();
     run(&mut cluster);

@@ -1,5 +1,5 @@
-//! The connection of an etcd client: HTTP/2 with gRPC, or HTTP/1.1 with JSON, and the messages in it. A store executes
-//! the requests that the gateway translates them to.
+//! Fuzzes the connection of an etcd client: HTTP/2 with gRPC, or HTTP/1.1 with JSON. The gateway translates the
+//! messages into requests, and a store executes them.
 
 use bytes::Bytes;
 use http::Response;
@@ -49,7 +49,7 @@ pub fn etcd_connection(bytes: &[u8]) {
     panic!("the gateway goes on asking");
 }
 
-/// The node's response to a request of a session. Other requests get none.
+/// Imitates the node's response to a session's request. Other requests get no response.
 fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<ClientResponse> {
     let (key, mut reply) = (request.key(), Vec::new());
     let response = match request {
@@ -107,7 +107,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags, 0, 0, 0, stream], payload].concat()
 }
 
-/// A new connection with calls of these methods.
+/// The bytes of a new HTTP/2 connection that calls these gRPC methods.
 fn calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
     const SETTINGS: u8 = 4;
     const HEADERS: u8 = 1;
@@ -116,7 +116,8 @@ fn calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
     const END_STREAM: u8 = 1;
     let mut bytes = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(SETTINGS, 0, 0, b"")].concat();
     for ((path, message), stream) in calls.iter().zip((1..).step_by(2)) {
-        // `:method POST` and `:scheme http` have an index; path and authority are names with an index and a value.
+        // HPACK's static table has `:method POST` and `:scheme http`. Path and authority are indexed names with literal
+        // values.
         let path = [&[0x83, 0x86, 0x04, path.len() as u8][..], path.as_bytes(), b"\x41\x01h"].concat();
         bytes.extend(frame(HEADERS, END_HEADERS, stream, &path));
         let message = message();

@@ -83,7 +83,8 @@ fn read_all<'a, M: Framed>(parts: impl IntoIterator<Item = &'a [u8]>) -> (Vec<M>
     (messages, None)
 }
 
-/// The first frame in `bytes` with the required constants, valid checksums, and lengths limited to the available bytes.
+/// A repaired copy of the first frame in `bytes`: its constants and checksums are valid, and its lengths are limited to
+/// the available bytes.
 pub fn with_checksums<M: Framed>(bytes: &[u8]) -> Vec<u8> {
     let mut frame = bytes.to_vec();
     frame.resize(frame.len().max(HEAD_LEN), 0);
@@ -225,7 +226,7 @@ mod tests {
     use super::*;
     use crate::mutation::Mutator;
 
-    /// The number of messages among 2000 generated inputs after their checksums were repaired.
+    /// How many of 2000 generated inputs decode as messages once their checksums are repaired.
     fn decodable<M: Framed>(samples: Vec<(&'static str, Vec<u8>)>) -> usize {
         let mut mutator = Mutator::new(1, samples.into_iter().map(|(_, bytes)| bytes).collect());
         let inputs = (0..2000).map(|_| with_checksums::<M>(&mutator.input()));

@@ -13,8 +13,9 @@ use iosdb_core::{
 };
 use iosdb_store::Operation;
 
-/// Tests a directory as given, and again with all checksums repaired. A node must open it or give a reason. The
-/// recovered entries must be in order and the same when it is opened again, and later records must be recovered too.
+/// Tests a directory as given, and again with all checksums repaired. A node must open the directory or say why it
+/// cannot. The recovered entries must be in order, a second recovery must find the same entries, and records appended
+/// afterwards must be recovered too.
 pub fn journal_image(bytes: &[u8]) {
     let found = Directory::decode(bytes);
     let mut repaired = found.clone();
@@ -92,7 +93,7 @@ fn check_recovered(recovered: &Recovered) {
     }
 }
 
-/// Records acceptances at free indexes, more than one segment can hold.
+/// Appends accept records at unused indexes. There are more of them than one segment can hold.
 fn append(journal: &mut Journal, directory: &mut Directory, recovered: &Recovered) -> Vec<(Index, Batch)> {
     let is_free = |index: &Index| recovered.entries.iter().all(|entry| entry.index != *index);
     let free: Vec<Index> = (recovered.base.0 + 1..).map(Index).filter(is_free).take(20).collect();
@@ -137,9 +138,9 @@ const OWNER: NodeId = NodeId(0);
 
 /// Tests a complete node that is alone in its cluster. For any contents with valid checksums, the node must open or
 /// give a reason. After opening it must become leader and execute the recovered entries, unless it would first have to
-/// fill a gap of millions.
+/// fill a gap of millions of indexes.
 fn check_node(directory: Directory, seal: Seal) {
-    let short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| is_short(&recovered));
+    let short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
         Ok(cluster) => cluster,
         Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("the configuration is sound"),
@@ -155,14 +156,14 @@ fn check_node(directory: Directory, seal: Seal) {
     assert_eq!(cluster.observer.0, [], "a node that is alone has nobody to talk to");
 }
 
-/// Whether a leader needs little time to fill the gaps.
-fn is_short(recovered: &Recovered) -> bool {
+/// Whether the highest recovered index is low enough for a leader to fill all gaps quickly.
+fn has_short_log(recovered: &Recovered) -> bool {
     let last = recovered.entries.last().map_or(Index::ZERO, |entry| entry.index).max(recovered.commit_index);
     last <= Index(10_000)
 }
 
-/// Repairs the checksum of everything that looks like a part of a journal: blocks with a length, and headers without
-/// one.
+/// Repairs the checksum of everything that looks like a part of a journal: blocks with a length, and fixed-size
+/// headers.
 fn repair_checksums(bytes: &mut [u8]) {
     const BLOCK: usize = 4096;
     const HEADER: usize = 96;
@@ -192,7 +193,7 @@ fn batch(payload: usize) -> Batch {
     builder.finish(Stamp::without_leader(Time(1)))
 }
 
-/// Directories as nodes left them, of several ages and with some damage.
+/// Sample directories written by nodes, at several stages of their life, some of them damaged.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut fresh = Directory::default();
     let configuration = owner(Seal::Lazy).configuration;
@@ -243,7 +244,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         .last()
         .expect("a segment holds a batch");
     unreadable.make_unreadable(last, 8192..size);
-    let snapshot = snapshotted(fresh.clone());
+    let snapshot = directory_with_snapshots(fresh.clone());
     let mut lost = snapshot.clone();
     let (file, size) = lost
         .contents()
@@ -267,7 +268,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 /// The directory of a complete node that is alone in its cluster and has taken snapshots.
-fn snapshotted(fresh: Directory) -> Directory {
+fn directory_with_snapshots(fresh: Directory) -> Directory {
     let mut cluster = start(fresh, Seal::Lazy).expect("a fresh directory opens");
     cluster.member(OWNER).is_disk_paused = false;
     cluster.finish_turn(OWNER);

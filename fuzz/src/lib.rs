@@ -34,7 +34,7 @@ pub struct Target {
     pub name: &'static str,
     /// The function that must not panic.
     pub body: fn(&[u8]),
-    /// The number of inputs that `tests/replay.rs` generates, which take about a second.
+    /// The number of inputs that `tests/replay.rs` generates, chosen so that they take about a second.
     pub mutations: u32,
     /// Valid inputs by name, used as seeds of the corpus. The result is deterministic.
     pub samples: fn() -> Vec<(&'static str, Vec<u8>)>,

@@ -19,8 +19,9 @@ pub fn service_request(bytes: &[u8]) {
     text::page(&list, Revision(1), bytes);
 }
 
-/// Two equal stores must execute any bytes alike and return a reply that clients can decode. A request that is accepted
-/// as a read must change nothing, and must give the same answer as a read and as a write.
+/// Two equal stores must execute any bytes with the same result and return a reply that clients can decode. A request
+/// that is accepted as a read must change nothing, and must give the same answer whether it is run as a read or as a
+/// write.
 fn check_request(bytes: &[u8]) {
     let before = store();
     let (mut one, mut other) = (before.clone(), before.clone());

@@ -1,5 +1,5 @@
 //! Tests of memory usage: a receiver allocates at most in proportion to the bytes received, whatever lengths they
-//! claim; and healthy links and members allocate next to nothing.
+//! claim; and healthy links and members allocate almost nothing.
 //!
 //! This file has a single test, because the counting allocator covers all threads of the process.
 
@@ -20,14 +20,14 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-struct StampFilter;
+struct CountingAllocator;
 
 static LIVE: AtomicUsize = AtomicUsize::new(0);
 static PEAK: AtomicUsize = AtomicUsize::new(0);
 static CALLS: AtomicUsize = AtomicUsize::new(0);
 
 // SAFETY: every call is passed to the system allocator unchanged; counting only touches its own atomics.
-unsafe impl GlobalAlloc for StampFilter {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let live = LIVE.fetch_add(layout.size(), Relaxed) + layout.size();
         PEAK.fetch_max(live, Relaxed);
@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for StampFilter {
 }
 
 #[global_allocator]
-static ALLOCATOR: StampFilter = StampFilter;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 struct Cost {
     peak: usize,
@@ -138,7 +138,7 @@ fn accept(batch: Batch) -> PeerMessage {
     PeerMessage::Accept { view, index: Index(2), batch, commit_index: Index(1), coordinator: NodeId(0) }
 }
 
-/// Sends `message` `times` times and drops each copy at once, after one more to warm up the buffers.
+/// Sends `message` once to warm up the buffers, and then `times` more times. Each received copy is dropped at once.
 fn check_link<M: Framed>(message: &M, times: usize, calls_max: usize) {
     let mut encoder = Encoder::default();
     let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());

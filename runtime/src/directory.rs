@@ -86,7 +86,7 @@ pub enum DirectoryError {
         /// The process id from the lock file, if it has one.
         pid: Option<u32>,
     },
-    /// Its node kept no journal, so its promises and votes are lost.
+    /// The directory's node kept no journal, so its promises and votes are lost.
     Forgotten(PathBuf),
     /// Root would run a member in the directory of another user.
     OtherOwner {
@@ -144,7 +144,7 @@ impl fmt::Display for DirectoryError {
             ),
             Self::Unusable { path, operation, error } => {
                 write!(f, "cannot {operation} {}: {error}", path.display())?;
-                next_step(path, error).map_or(Ok(()), |next| write!(f, "; {next}"))
+                advice_for(path, error).map_or(Ok(()), |next| write!(f, "; {next}"))
             }
         }
     }
@@ -153,7 +153,7 @@ impl fmt::Display for DirectoryError {
 impl std::error::Error for DirectoryError {}
 
 /// Advice for an error at `path`, if there is any.
-fn next_step(path: &Path, error: &io::Error) -> Option<String> {
+fn advice_for(path: &Path, error: &io::Error) -> Option<String> {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     match error.kind() {
         StorageFull | QuotaExceeded => Some("free some space there, and try again".to_owned()),
@@ -169,7 +169,7 @@ impl Directory {
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         check_formatted(path)?;
         // Formatting may have been interrupted before the identity's name was durable. And directories of the first
-        // version have no folder for snapshots.
+        // version of Ios have no folder for snapshots.
         perform(formatting::subdirectories(path))?;
         let directory = Self::lock(path)?;
         directory.check_access(Access::READ_OK | Access::WRITE_OK)?;
@@ -187,8 +187,8 @@ impl Directory {
         })
     }
 
-    /// Checks the permissions of all files at once. The journal would take a file that it may not read for a damaged
-    /// one. Other errors are left to the journal: a member can start on a read-only file system, for example.
+    /// Checks the permissions of all files at once. The journal would treat a file that it may not read as damaged.
+    /// Other errors are left to the journal: a member can start on a read-only file system, for example.
     fn check_access(&self, access: Access) -> Result<(), DirectoryError> {
         let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
         for directory in [LOG, SNAPSHOTS] {
@@ -247,7 +247,7 @@ impl Directory {
         self.recorded_genesis().filter(is_own).unwrap_or_else(|| configured.clone())
     }
 
-    /// Records the genesis configuration, unless the directory has it. A torn write counts as absent.
+    /// Records the genesis configuration, unless the directory already has it. A torn write counts as absent.
     pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
             return Ok(());
@@ -287,14 +287,14 @@ impl Directory {
         if is_free(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
     }
 
-    /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. So the snapshot that is
-    /// written meanwhile does not count after an interruption.
+    /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. So after an
+    /// interruption, a snapshot that was written meanwhile is ignored.
     pub fn begin_format(&self) -> Result<(), DirectoryError> {
         perform(formatting::mark(&self.path))
     }
 
-    /// Marks a directory returned by [`Directory::make`] as a disk that waits for its first vote. The mark comes before
-    /// the identity, so no crash leaves such a disk without it.
+    /// Marks a directory returned by [`Directory::make`] as a disk that waits for its first vote. The mark is written
+    /// before the identity, so a crash cannot leave such a disk unmarked.
     pub fn begin_joining(&self) -> Result<(), DirectoryError> {
         perform([Step::Write(self.path.join(JOINING), Vec::new()), Step::Sync(self.path.clone())])
     }
@@ -304,7 +304,7 @@ impl Directory {
         path.join(JOINING).exists()
     }
 
-    /// Removes that mark durably. The member may be running.
+    /// Durably removes the mark of [`Directory::begin_joining`]. The member may be running.
     pub fn end_joining(path: &Path) -> Result<(), DirectoryError> {
         let mark = path.join(JOINING);
         fs::remove_file(&mark).map_err(unusable(&mark, "remove"))?;
@@ -398,7 +398,7 @@ fn perform(steps: impl IntoIterator<Item = Step>) -> Result<(), DirectoryError> 
     Ok(())
 }
 
-/// Retries an action while the system lacks memory or file handles, which says nothing about the disk.
+/// Retries an action while the system lacks memory or file handles. Such errors do not indicate a disk fault.
 #[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
 fn retry_on_shortage<T>(mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for attempt in 0_u32.. {
@@ -451,7 +451,7 @@ enum Contents {
     /// An empty directory, or the remains of an interrupted attempt to format one.
     Blank,
     /// A formatted directory in which no node has started. It has no segment, and a node sends nothing before it has
-    /// one.
+    /// created one.
     Unused(Identity),
     /// The directory of a node, or what is left of it.
     Used,
@@ -528,7 +528,7 @@ impl ReadDisk for Directory {
         let mut bytes = vec![0; length];
         let mut filled = 0;
         while filled < length {
-            // A lack of memory must not be taken for damaged data.
+            // A lack of memory must not be mistaken for damaged data.
             match retry_on_shortage(|| file.read_at(&mut bytes[filled..], offset + filled as u64)) {
                 Ok(0) => break,
                 Ok(read) => filled += read,

@@ -8,8 +8,8 @@
 //! ```
 //! The node gets all inputs that are ready before it is woken to finish the iteration, so batches grow with the load
 //! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
-//! write to their disks at the same time as this node. Answers to clients are sent before them too, unless there are so
-//! many that the disk would have to wait.
+//! write to their disks at the same time as this node. Answers to clients are sent before the disk operations too,
+//! unless there are so many that the disk would have to wait.
 //!
 //! The loop does not know which protocols clients speak. It exchanges only the values of the [seam](crate::seam) with
 //! the client side.
@@ -48,8 +48,8 @@ use std::{
 
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
 const WAKES_PER_TURN: usize = 64;
-/// Bytes of answers after which the loop stops feeding the node and sends them, to find out which clients read slowly.
-/// Short requests may have long answers, and one read may bring many such requests.
+/// After this many bytes of answers, the loop stops feeding the node and sends the answers, to find out which clients
+/// read slowly. Short requests may have long answers, and one read may bring many such requests.
 const RESPONSE_BYTES_PER_TURN: usize = 1 << 20;
 /// With answers for more connections than this, disk operations are submitted first: sending takes about as long as a
 /// sync.
@@ -113,7 +113,7 @@ struct LoopState {
     /// When the node began to compute the outputs in `out`.
     begun: Time,
     unsendable: LogLimiter,
-    /// The node has got `Input::Shutdown`.
+    /// The node has received `Input::Shutdown`.
     stopping: bool,
     /// The node knows that its disk refuses writes.
     blocked: bool,
@@ -235,7 +235,7 @@ impl<S: Service> EventLoop<S> {
         self.publish_status(now);
     }
 
-    /// Gives the client side the status of the node, if it waits for one.
+    /// Gives the client side the status of the node, if the client side is waiting for it.
     fn publish_status(&mut self, now: Time) {
         // The first pass may find requests that need more detail, or leave responses to deliver.
         for _ in 0..2 {
@@ -255,7 +255,7 @@ impl<S: Service> EventLoop<S> {
     /// their budget, or if there is something to send or to write; the next iteration does the rest.
     fn step_all(&mut self) {
         let LoopState { inputs, out, begun, .. } = &mut self.state;
-        // Taken once here: all inputs had arrived by this time.
+        // The clock is read only once, because all inputs had arrived by this time.
         *begun = self.clock.now();
         let (mut seen, mut answers) = (out.len(), 0);
         let mut is_over_budget = |out: &[Output]| {
@@ -284,7 +284,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Performs the node's outputs. Returns an end if the node stopped or fenced itself.
+    /// Performs the node's outputs. Returns `Some` if the node stopped or fenced itself.
     fn perform(&mut self) -> Option<End> {
         let now = self.clock.now();
         if let Some(end) = self.queue_outputs(now) {
@@ -311,7 +311,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// The report of the node, completed with the facts of the runtime.
+    /// The report of the node, completed with the facts that only the runtime knows.
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
         let ClientUsage { connections, memory, refusals, certificate } = self.usage();
@@ -333,7 +333,7 @@ impl<S: Service> EventLoop<S> {
         usage
     }
 
-    /// Distributes the node's outputs to the queues of connections and disk. Returns an end if the node stopped or
+    /// Distributes the node's outputs to the queues of connections and disk. Returns `Some` if the node stopped or
     /// fenced itself.
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
         self.complete_replies(now);

@@ -1,7 +1,7 @@
 //! Facts about a member's process, disk and machine, for operators: `ios status`, `ios doctor` and the metrics page.
 //!
 //! A separate thread samples disk space and memory every few seconds, because `statvfs` blocks while a network file
-//! system hangs, and the event loop must not. A value that cannot be determined is zero.
+//! system hangs, and the event loop must not block. A value that cannot be determined is zero.
 
 use crate::{
     disk::SyncTimes,
@@ -85,12 +85,12 @@ pub(crate) struct HostInfo {
     /// When the node was started.
     pub(crate) started: Time,
     pub(crate) elections: Elections,
-    /// Set if it listens for peers on a loopback address although they are on other machines.
+    /// Set if the member listens for peers on a loopback address although the peers are on other machines.
     pub(crate) loopback: Arc<OnceLock<SocketAddr>>,
 }
 
 /// Counts the elections that this member takes part in after an election timeout. They begin with a pre-vote. A
-/// transfer of leadership, an orderly stop and a new configuration raise the view without one, and do not count.
+/// transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not count.
 pub(crate) struct Elections {
     leader_timed_out: bool,
     /// The times of the most recent elections.
@@ -153,10 +153,10 @@ impl HostInfo {
     }
 }
 
-/// Warns if other members cannot reach this one because the name that they use resolves to a loopback
-/// `address` here. Debian, for example, maps a machine's own name to 127.0.1.1. A cluster on one machine is no reason
-/// to warn, so the names of the others are resolved too. That may take long, so a thread does it. It also sets
-/// `found`, for the member's report.
+/// Warns if other members cannot reach this one because the name that they use resolves to a loopback `address` here.
+/// Debian, for example, maps a machine's own name to 127.0.1.1. A cluster on one machine is no reason to warn, so the
+/// names of the others are resolved too. That may take long, so a thread does it. The thread also sets `found`, for the
+/// member's report.
 pub(crate) fn check_loopback(
     node: NodeId,
     address: SocketAddr,
@@ -248,7 +248,7 @@ fn memory() -> Utilization {
 fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
     let of_line = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
-        // Version 2 names no controllers, and version 1 has a hierarchy for each.
+        // In cgroup v2 the list of controllers is empty. In cgroup v1 each controller has its own hierarchy.
         let (root, limit, used) = match controllers {
             "" => (root.to_owned(), "memory.max", "anon "),
             "memory" => (root.join("memory"), "memory.limit_in_bytes", "total_rss "),

@@ -15,8 +15,8 @@
 //! # }
 //! ```
 //! A [`Server`] has one thread, whose [event loop](event_loop) feeds a [`Node`](iosdb_core::Node) and performs its
-//! outputs on the [disk], on the [links] to peers, and on the [client side](clients). This crate makes no decision of
-//! the protocol. The simulator does not run it, so it is kept small.
+//! outputs on the [disk], on the [links] to peers, and on the [client side](clients). This crate makes no protocol
+//! decisions. The simulator does not run it, so it is kept small.
 
 mod clients;
 pub mod conditions;

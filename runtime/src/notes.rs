@@ -5,7 +5,8 @@ use iosdb_core::{NodeId, Note, Span, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
-/// Lines of one kind that are logged without rate limit: an election or a start brings a few at once.
+/// Number of lines of one kind that are logged before rate limiting begins. An election or a start causes a few at
+/// once.
 const LOG_BURST: u32 = 10;
 
 /// Declares the counted kinds of trace events and their names.
@@ -91,7 +92,7 @@ pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
 pub(crate) struct NoteLog {
     /// Indexed by [`Kind`].
     counts: [Counter; NAMES.len()],
-    /// By kind of event and the member it is about, which bounds their number.
+    /// One limiter for each kind of event and each member that it is about, so their number is bounded.
     limits: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
@@ -160,7 +161,7 @@ fn log_detail(note: &Note) -> bool {
         | Note::Suggested { .. }
         | Note::Expired { .. }
         | Note::Reassigned { .. } => tracing::debug!(?note),
-        // [`crate::slow`] logs these.
+        // [`crate::slow`] logs slow requests.
         Note::Slow { .. } => {}
         Note::Proposed { .. }
         | Note::Accepted { .. }

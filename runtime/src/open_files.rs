@@ -11,7 +11,7 @@ pub(crate) fn needed(limits: ClientLimits) -> u64 {
 }
 
 /// Raises the limit of open files to what these clients need, as far as the system allows. If that is not enough, fewer
-/// clients are accepted, so that peers, disk and operators keep their share.
+/// clients are accepted, so that peers, disk and operators still have enough open files.
 pub(crate) fn fit(limits: ClientLimits) -> ClientLimits {
     let open_files = raise_file_limit(needed(limits));
     let connections = open_files.map_or(limits.connections, |open_files| connections_within(limits, open_files));
@@ -52,7 +52,7 @@ pub fn raise_file_limit(wanted: u64) -> Option<u64> {
 
 fn connections_within(limits: ClientLimits, open_files: u64) -> usize {
     let missing = usize::try_from(needed(limits).saturating_sub(open_files)).unwrap_or(usize::MAX);
-    // At least one, so that an operator can ask what is wrong.
+    // Allow at least one connection, so that an operator can ask what is wrong.
     limits.connections.saturating_sub(missing).max(1)
 }
 

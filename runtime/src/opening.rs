@@ -18,7 +18,7 @@ use std::{
 /// The handle by which the thread that opens the member adds listeners. Dropping it stops the temporary event loop,
 /// also after a panic.
 pub(crate) struct Opening<'w> {
-    /// `None` marks the end.
+    /// Sending `None` stops the temporary event loop.
     listeners: Sender<Option<(Listener, Scope)>>,
     waker: &'w Waker,
 }

@@ -1,4 +1,4 @@
-//! The values that pass between the event loop and the client side, which has the connections and their protocols.
+//! The values that pass between the event loop and the client side, which owns the connections and their protocols.
 //!
 //! ```text
 //! client side --> Input::{Client, Flow, Gone}, ClientUsage --> event loop
@@ -33,7 +33,7 @@ pub(crate) enum Detail {
 pub(crate) struct Diagnostics {
     pub(crate) report: Report,
     pub(crate) latencies: Latencies,
-    /// The refusals since the start.
+    /// Counts of refusals since the member started.
     pub(crate) refusals: Refusals,
 }
 

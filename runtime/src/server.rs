@@ -53,8 +53,8 @@ pub struct ServerConfig {
     pub configuration: Configuration,
     /// The options of the node.
     pub options: Options,
-    /// The peer address of every member, this one included, as `host:port`. They are tried besides those that a change
-    /// of the configuration has named. Names are resolved for every connection attempt.
+    /// The peer address of every member, this one included, as `host:port`. They are tried in addition to addresses
+    /// that a configuration change has recorded. Names are resolved for every connection attempt.
     pub peers: BTreeMap<NodeId, String>,
     /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
     pub listen_peers: Option<String>,
@@ -73,13 +73,13 @@ pub struct ServerConfig {
 pub struct ClientPorts {
     /// Serves the native protocol, gRPC and HTTP.
     pub client: String,
-    /// Serves the same as `client`.
+    /// Serves the same protocols as `client`.
     pub http: Option<String>,
-    /// Serves the same as `client`, with `tls`. It opens only when the node is open.
+    /// Serves the same protocols as `client`, over TLS if `tls` is set. It opens only when the node is open.
     pub etcd: Option<String>,
     /// Serves only health checks and metrics.
     pub metrics: Option<String>,
-    /// With these files, `etcd` serves nothing without TLS.
+    /// If these files are given, the `etcd` address accepts only TLS.
     pub tls: Option<TlsFiles>,
     /// Further addresses whose host names browsers may use for this member.
     pub aliases: Vec<String>,
@@ -158,7 +158,7 @@ impl Server {
         let (opened, result) = mpsc::channel();
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
-            // The gateway cannot move to another thread, so it is made on this one.
+            // The gateway cannot move to another thread, so it is created on this thread.
             let (mut event_loop, directory) = match open(&config, service, &stop) {
                 Ok((event_loop, directory, waker)) => {
                     let _ = opened.send(Ok(Stopper { stop, waker }));
@@ -272,8 +272,8 @@ fn client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metrics: 
     Clients::new(limits, gateway, router, metrics)
 }
 
-/// Listens at the addresses that answer health checks from the start. `client` is last, because binding may wait for
-/// its name.
+/// Listens at the addresses that answer health checks from the start. `client` is bound last, because binding may have
+/// to wait until its name resolves.
 fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<(), ListenError> {
     if let Some(address) = &ports.metrics {
         opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
@@ -387,8 +387,8 @@ pub fn format_to_join(
     perform(&directory, None, actions)
 }
 
-/// Formats a blank data directory with the state of a backup, for a first member of a new cluster. All of them must get
-/// the same state and `leases`: see [`Restoration`]. Returns the origin of that state.
+/// Formats a blank data directory with the state of a backup, for an initial member of a new cluster. All initial
+/// members must get the same state and `leases`: see [`Restoration`]. Returns the origin of that state.
 pub fn restore<S: Service>(
     data: &Path,
     node: NodeId,

@@ -66,7 +66,8 @@ impl SlowLog {
         Self { threshold, limiter: LogLimiter::default() }
     }
 
-    /// Logs slow requests that the node reported. It computed from `begun` until `now`, which is their `apply` phase.
+    /// Logs slow requests that the node reported. The node computed from `begun` until `now`, and that time counts as
+    /// their `apply` phase.
     pub(crate) fn log_requests(&mut self, begun: Time, now: Time, note: &Note) {
         if let Note::Slow { index, requests, ref caller, queue, sync, consensus } = *note {
             let phases = Phases { queue, sync, consensus, apply: now.since(begun) };

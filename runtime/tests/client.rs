@@ -31,7 +31,7 @@ impl SingleMember {
         let announced = |(id, client)| (id, Addresses { client: Some(client), ..Addresses::default() });
         let addresses = client_addresses.into_iter().map(announced).collect();
         let root = tempfile::tempdir().unwrap();
-        // An address of its own: all of 127.0.0.0/8 belongs to this machine.
+        // Use a random loopback address: all of 127.0.0.0/8 belongs to this machine.
         let [a, b, c, ..] = random().unwrap().to_le_bytes().map(|byte| byte.clamp(1, 254));
         let (peers, clients) = (SocketAddr::from(([127, a, b, c], 7100)), SocketAddr::from(([127, a, b, c], 7200)));
         let node = NodeId(0);
@@ -142,6 +142,6 @@ fn a_turn_ends_on_time() {
     let until = driver.now() + Span::micros(300);
     driver.turn(Some(until)).unwrap();
     assert!(driver.now() >= until, "not before it");
-    // No upper limit is checked, because it may end late on a busy machine.
+    // No upper limit is checked, because the turn may end late on a busy machine.
     driver.turn(Some(until)).unwrap();
 }

@@ -96,7 +96,7 @@ fn timed(history: &History) -> (Verdict, u128) {
     let verdict = decide(history);
     let micros = began.elapsed().as_micros();
     match verdict {
-        // Narrowing a contradiction takes time, but the result is read by people.
+        // Narrowing a contradiction down takes time, but makes the result easier for people to read.
         Verdict::Illegal(illegal) => (Verdict::Illegal(narrow(history, illegal)), micros),
         verdict => (verdict, micros),
     }

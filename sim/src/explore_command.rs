@@ -53,7 +53,7 @@ pub struct ExploreArgs {
     replay: Option<PathBuf>,
 }
 
-/// The bounds that the gate searches completely, and whether a member is replaced.
+/// The bounds that the CI gate searches completely, each with a flag for whether a member is replaced.
 const GATE: [(Bounds, bool); 3] = [
     (Bounds { views: 3, indexes: 1, crashes: 0 }, false),
     (Bounds { views: 2, indexes: 1, crashes: 1 }, false),

@@ -57,7 +57,7 @@ const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Liveness, "service resumes"),
 ];
 
-/// `arguments` select this run for other commands, such as `--seed 42`. `own_arguments` select it for this command.
+/// `arguments`, such as `--seed 42`, select this run in other commands. `own_arguments` select it in this command.
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own_arguments: &str) -> String {
     let list = |items: &[CounterGroup], none: &str| {
         let phrases = items.iter().filter_map(|(counters, one, many)| {

@@ -19,7 +19,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     let mut text = String::new();
     head(&mut text, name, scenario).expect("writing to a string cannot fail");
     for (position, line) in scenario.plan.iter().enumerate() {
-        // The generated workload is not part of the plan, so every idle line is worth reporting.
+        // The plan holds only explicit lines, not the generated workload, so every line that did not act is reported.
         let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }

@@ -34,7 +34,7 @@ use std::{
 
 /// Maximum number of failures printed on standard error. The report contains all of them.
 const LISTED_MAX: usize = 20;
-/// Number of seeds for each line of a `--resume` file: about five seconds on one core.
+/// Number of seeds for each line of a `--resume` file: about five seconds on one processor core.
 const CHUNK: u64 = 1000;
 
 #[derive(Args)]
@@ -149,7 +149,7 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
-    // Only measured after the last chunk: the remaining time belongs to the seeds.
+    // Measured only after the last chunk, so that a time limit is spent on running seeds.
     if complete {
         summary.checking_share = sweep.split(nanos).per_mille().map(|share| share as f64 / 1000.0);
     }
@@ -161,7 +161,7 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     })
 }
 
-/// Real time: the duration of a sweep and its limits.
+/// Tracks the wall-clock duration of a sweep, and the limits that stop it.
 struct SweepProgress {
     began: Instant,
     limit: Option<Duration>,

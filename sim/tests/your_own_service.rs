@@ -1,4 +1,4 @@
-//! The example of `docs/your-own-service.md` runs, finds its bug, and is the one that the page shows.
+//! Checks that the example of `docs/your-own-service.md` runs, finds its bug, and matches the code on that page.
 
 use std::fs;
 

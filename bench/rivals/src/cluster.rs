@@ -1,4 +1,5 @@
-//! Starts each system with its default settings, except where a comment says why not, and selects its load generator.
+//! Starts each system with its default settings, except where a comment explains a deviation, and selects its load
+//! generator.
 
 use crate::{
     BoxError, etcd, ios,
@@ -119,7 +120,7 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError>
         command.extend(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
         command.extend(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.extend(["--initial-cluster", &cluster, "--initial-cluster-state", "new"]);
-        // etcd keeps every version of a key, and refuses writes at 2 GB by default.
+        // etcd keeps every version of a key, and by default refuses writes once its database reaches 2 GB.
         command.extend(["--quota-backend-bytes", "8589934592"]);
         servers.start(&command)?;
     }
@@ -128,7 +129,7 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError>
     Ok((format!("etcd {version}"), Target::Etcd(leader)))
 }
 
-/// Waits until one of these members, which speak the protocol of etcd, leads the others.
+/// Waits until one of these members is the leader, and returns its address. The members must speak the etcd protocol.
 async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
     let leader = servers.wait_for(async || {
         for member in members {
@@ -151,7 +152,8 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
         let data = servers.path(&format!("z{number}"));
         fs::create_dir(&data)?;
         fs::write(data.join("myid"), number.to_string())?;
-        // Times are those of ZooKeeper's own example. More than 60 connections from one address must be allowed.
+        // The timing settings are those of ZooKeeper's sample configuration. The limit of 60 connections per address is
+        // lifted.
         let configuration = format!(
             "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n\
              4lw.commands.whitelist=srvr\ndataDir={}\nclientPortAddress=127.0.0.1\nclientPort={}\n{}",

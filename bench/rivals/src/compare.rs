@@ -87,8 +87,8 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
     for load in &options.clients {
         for round in 1..=options.rounds {
             let mut turn: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
-            // The order changes, so that no system always follows the same one, whose last writes may still be in
-            // progress.
+            // Alternate the order, so that no system always runs after the same other system, whose last writes may
+            // still be in progress.
             if round % 2 == 0 {
                 turn.reverse();
             }
@@ -100,7 +100,7 @@ async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(V
                 match metrics {
                     Ok(metrics) => {
                         eprintln!("{load}, round {round}: {title}: {:.0} a second", metrics.per_second);
-                        // Bytes written during reads are not caused by them.
+                        // Disk writes during a read load are not caused by the reads, so they are not reported.
                         let written =
                             written.filter(|_| load.kind == RequestKind::Put).map(|bytes| bytes / metrics.per_second);
                         runs.push(Run { load: *load, round, system: title, metrics, written });

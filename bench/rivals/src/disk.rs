@@ -1,14 +1,14 @@
 //! Measures the bytes written to a disk.
 //!
-//! These are the counters of the disk, not those that the kernel keeps for each process. For a file once written in
-//! large pieces, the latter count a whole piece for every few bytes changed and synced.
+//! This uses the disk's counters, not the kernel's per-process counters. If a file was first written in large chunks,
+//! the per-process counters charge a whole chunk whenever a few bytes are changed and synced.
 
 use crate::{BoxError, load::WARM_UP};
 use rustix::fs::{major, minor};
 use std::{fs, os::unix::fs::MetadataExt, path::Path, time::Duration};
 use tokio::time::sleep;
 
-/// The unit of a disk's counters, whatever its own sector size.
+/// The unit of a disk's counters in bytes, whatever its real sector size.
 const SECTOR: f64 = 512.0;
 
 /// The disk or partition that holds a directory.
@@ -23,8 +23,8 @@ impl Disk {
         Ok(Self { counters: format!("/sys/dev/block/{}:{}/stat", major(device), minor(device)) })
     }
 
-    /// Starts a measurement. The result is the bytes written per second, or nothing for a file system without a disk of
-    /// its own.
+    /// Waits for the warm-up, and measures for `length`. Returns the bytes written per second, or `None` for a file
+    /// system without its own disk.
     pub async fn written_per_second(&self, length: Duration) -> Option<f64> {
         sleep(WARM_UP).await;
         let before = self.sectors()?;

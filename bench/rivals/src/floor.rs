@@ -1,7 +1,7 @@
 //! The floor of the comparison: three processes that copy and sync every write, and do nothing else.
 //!
 //! There is no consensus: no elections, no checks, no state and no recovery. Every system that replicates to three
-//! disks on this machine has to do at least this much, so the distance from the floor shows its own cost.
+//! disks on this machine has to do at least this much, so a system's distance from the floor shows its overhead.
 //!
 //! Each process has one thread. The leader takes all waiting requests as a batch, sends it to both followers, writes
 //! and syncs its own log, waits until one follower has done the same, and answers.
@@ -19,12 +19,12 @@ use std::{
     path::Path,
 };
 
-/// Bytes of a request: a key of 16, a value of 64, and a request number of 8.
+/// The size of a request in bytes: 16 for the key, 64 for the value, and 8 for the request number.
 pub const REQUEST: usize = 88;
 /// Bytes of an answer, which repeats the start of the request.
 pub const ANSWER: usize = 16;
-/// Size of a log in bytes. It is filled when it is created, so that a later sync need not update its length. At its
-/// end, writing starts again from the beginning.
+/// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update its length.
+/// Writing wraps around at the end.
 const LOG: u64 = 64 << 20;
 /// Maximum number of requests read from one connection at once.
 const READ_BATCH_MAX: usize = 64;
@@ -114,7 +114,7 @@ fn wait_for_any(followers: &mut [Follower]) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// All connected clients, and the origin of the requests in the batch.
+/// All connected clients, and which of them sent the requests in the current batch.
 struct Clients {
     epoll: std::os::fd::OwnedFd,
     listener: TcpListener,
@@ -184,7 +184,7 @@ impl Clients {
     }
 }
 
-/// Reads whole requests. Returns nothing if the client has closed the connection.
+/// Reads whole requests. Returns an empty slice if the client has closed the connection.
 fn read_requests<'a>(stream: &mut TcpStream, buffer: &'a mut [u8]) -> std::io::Result<&'a [u8]> {
     let read = stream.read(buffer)?;
     let whole = read.next_multiple_of(REQUEST);

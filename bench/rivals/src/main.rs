@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The servers are stopped on every exit path, because the future that is dropped here owns them.
+/// The servers are stopped on every exit path, because they are owned by the future that is dropped here.
 #[tokio::main(flavor = "current_thread")]
 async fn compare_until_interrupted(options: compare::Options) -> Result<(), BoxError> {
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -113,8 +113,8 @@ fn ticks(stat: &str) -> Option<u64> {
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// A free address of this machine. Its port is below the range for outgoing connections, so none of them takes it
-/// before the server does.
+/// A free address of this machine. Its port is below the range for outgoing connections, so no outgoing connection
+/// takes it before the server does.
 pub fn free_address() -> SocketAddr {
     loop {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fastrand::u16(10_000..32_000)));

@@ -10,7 +10,7 @@ pub const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 pub enum System {
     /// Ios with this preset.
     Ios(&'static str),
-    /// Ios with the load generator of etcd.
+    /// Ios, measured through its etcd API with the load generator used for etcd.
     IosAsEtcd,
     Etcd,
     ZooKeeper,
@@ -53,7 +53,7 @@ impl System {
     }
 }
 
-/// Checks a system's name, or the beginning of one or more names.
+/// Checks that `text` is a system's name, or a prefix of one or more names.
 pub fn named(text: &str) -> Result<&'static str, String> {
     let found = ALL.iter().find(|(name, _)| !text.is_empty() && name.starts_with(text));
     let (name, _) = found.ok_or_else(|| format!("there are {}", ALL.map(|(name, _)| name).join(", ")))?;

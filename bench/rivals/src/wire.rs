@@ -155,7 +155,7 @@ impl ZooKeeper {
         payload.iter().for_each(|part| out.extend(*part));
     }
 
-    /// The length of a complete frame. An error if the answer reports one.
+    /// The length of the first frame, or `None` if it is incomplete. Fails if the frame reports an error.
     fn frame(bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         let number = |at| bytes.get(at..at + 4).map(|four| i32::from_be_bytes(four.try_into().expect("four bytes")));
         let (Some(length), Some(error)) = (number(0), number(16)) else { return Ok(None) };
@@ -187,7 +187,7 @@ impl Protocol for ZooKeeper {
                 let anyone = [&[0, 0, 0, 1, 0, 0, 0, 31, 0, 0, 0, 5], &b"world"[..], &[0, 0, 0, 6], b"anyone"].concat();
                 Self::request(opcode::CREATE, &[&path, &value, &anyone, &[0; 4]], out);
             }
-            // With any version of the key.
+            // Version -1 matches any version of the key.
             RequestKind::Put => Self::request(opcode::SET_DATA, &[&path, &value, &(-1_i32).to_be_bytes()], out),
             // `sync` before a read is the documented way to see all acknowledged writes. No watch on the key.
             RequestKind::Get => {

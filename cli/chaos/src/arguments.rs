@@ -37,7 +37,7 @@ pub struct Chaos {
     pub require_all: bool,
 }
 
-/// Parses a duration from above zero to [`DURATION_MAX`].
+/// Parses a duration that is greater than zero and at most [`DURATION_MAX`].
 fn length(text: &str) -> Result<Span, String> {
     match span(text)? {
         span if span > DURATION_MAX => Err(format!("must be at most {DURATION_MAX}; use several runs instead")),

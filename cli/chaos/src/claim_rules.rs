@@ -9,11 +9,11 @@ use iosdb_client::Change;
 use iosdb_core::{Revision, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The keys of the lock's queue.
+/// The key prefix of the lock's queue.
 pub const LOCK: &[u8] = b"lock/";
 /// The key that only the holder of the lock may write. Its value is the fencing token.
 pub const GUARDED: &[u8] = b"guarded";
-/// The keys that are put with leases.
+/// The prefix of the keys that are put with leases.
 pub const LEASED: &[u8] = b"lease/";
 /// The key that bursts of large values write.
 pub const BURST: &[u8] = b"burst";
@@ -29,14 +29,14 @@ pub struct LockHold {
     pub until: Time,
 }
 
-/// A lease as its client has used it.
+/// A client's record of how it used one lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseUse {
     pub keys: Vec<Vec<u8>>,
     pub ttl: Span,
     /// When the last successful refresh was sent. The lease must last for its time to live from then on.
     pub sent: Time,
-    /// When the last refresh was answered; `None` if one may still take effect.
+    /// When the last refresh was answered. `None` if a refresh with an unknown outcome may still take effect.
     pub last: Option<Time>,
     /// When the client requested the revocation.
     pub revoked: Option<Time>,
@@ -49,7 +49,7 @@ pub struct LeaseUse {
 pub struct ClaimRecords {
     pub lock_holds: Vec<LockHold>,
     pub leases: Vec<LeaseUse>,
-    /// The number of writes that were sent after the lock was released, and refused.
+    /// The number of writes that were sent after the lock was released and were refused.
     pub refused_writes: u64,
 }
 
@@ -98,7 +98,7 @@ impl ClaimRecords {
         self.check_leases(seen, fault_windows)
     }
 
-    /// One holder at a time, and tokens that only grow.
+    /// Checks that the lock has one holder at a time, and that fencing tokens only grow.
     fn check_lock_holds(&self, fault_windows: &[FaultWindow]) -> Result<(), String> {
         let mut lock_holds = self.lock_holds.clone();
         lock_holds.sort_by_key(|hold| hold.token);

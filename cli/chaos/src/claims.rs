@@ -77,8 +77,8 @@ impl Claims {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Ends the clients, and returns what they have recorded, or the violation that they have seen. Unless `abandoned`
-    /// is set, waits until all their locks and leases have ended.
+    /// Ends the clients, and returns what they have recorded, or a violation that they have seen. Unless `abandoned` is
+    /// set, waits until all their locks and leases have ended.
     pub fn finish(self, abandoned: bool) -> Result<ClaimRecords, String> {
         drop(self.stop_senders);
         let mut all = ClaimRecords::default();
@@ -184,7 +184,7 @@ impl ClaimClient {
         Ok(())
     }
 
-    /// Sends a write that should have been sent while the lock was held.
+    /// Sends a fenced write after the lock was released, as if it had been delayed.
     fn write_late(&mut self, fence: &Fence) -> Result<(), StoreError> {
         self.sleep_between(Span::ZERO, Span::millis(200));
         let token = fence.token.to_string();

@@ -1,9 +1,9 @@
 //! Clock jumps, injected with `faketime`, a library that changes the clocks that a process reads.
 //!
 //! The leader determines log time, so the member with the changed clock first becomes the leader. After a jump forward,
-//! either log time jumps too, or the leader steps down at once, because it seems to have heard nothing from the others
-//! or from its disk for so long. After a jump back, log time stops for a while, because the clock of a node never goes
-//! back.
+//! either log time jumps too, or the leader steps down at once, because the other members or its disk appear to have
+//! been silent for the length of the jump. After a jump back, log time stops for a while, because the clock of a node
+//! never goes back.
 
 use crate::{
     outcome::{FaultOutcome, RunError, failed},
@@ -25,12 +25,12 @@ use std::{
 const LIBRARY_DIRS: [&str; 4] =
     ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
 const LIBRARY: &str = "libfaketimeMT.so.1";
-/// Smallest and largest jump: from far less to more than the lifetime of a client's session.
+/// Smallest and largest jump in seconds: from far shorter than a client session's lifetime to longer than it.
 const JUMP_SECONDS: (i64, i64) = (1, 120);
 const JUMPS: usize = 3;
 /// Timeout for a transfer of leadership.
 const TRANSFER_TIMEOUT: Span = Span::secs(5);
-/// The logged reasons of a leader that steps down after a jump forward.
+/// The reasons that a leader logs when it steps down after a jump forward.
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
 const PAUSE: (Span, Span) = (Span::millis(500), Span::millis(1500));
@@ -54,7 +54,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     for _ in 0..JUMPS {
         // After the last jump the member may have stepped down.
         let leads = make_leader(cluster, id)?;
-        let (before, stepped_down) = ((cluster.now(), log_time(cluster, id)), step_downs(cluster, id));
+        let (before, stepped_down) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
         let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
         let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
         offset += jump;
@@ -62,7 +62,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         jumps.push(format!("{jump:+} s"));
         cluster.wait_between(PAUSE.0, PAUSE.1)?;
         let after = (cluster.now(), log_time(cluster, id));
-        seen += u64::from(leads && (is_jump(before, after, jump) || step_downs(cluster, id) > stepped_down));
+        seen += u64::from(leads && (is_jump(before, after, jump) || count_step_downs(cluster, id) > stepped_down));
     }
     cluster.await_recovery()?;
     cluster.stop(id)?;
@@ -87,7 +87,7 @@ fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64)
 }
 
 /// The number of times that the member stepped down because others, or its disk, seemed to be silent for too long.
-fn step_downs(cluster: &TestCluster, id: u8) -> usize {
+fn count_step_downs(cluster: &TestCluster, id: u8) -> usize {
     let log = cluster.members.get(id).log();
     let is_step_down =
         |line: &&str| line.contains("stepped down") && STEP_DOWN_REASONS.iter().any(|why| line.contains(why));

@@ -1,7 +1,7 @@
 //! Data faults: flipped bits, a deleted log file, an old copy of the directory, an empty directory.
 //!
-//! Only one member at a time is damaged, after a graceful stop, and the next one only after this one is repaired. The
-//! cluster does not promise to survive more.
+//! Only one member at a time is damaged, after a graceful stop, and it is repaired before the next member is damaged.
+//! The cluster does not promise to survive more damage than that.
 
 use crate::{
     files::{copy_directory, files_of},
@@ -13,7 +13,7 @@ use iosdb_core::Span;
 use rand::{Rng, seq::SliceRandom};
 use std::{fs, path::Path};
 
-/// The number of attempts to flip a bit that matters.
+/// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
 /// Timeout for a member to refuse a wrong directory, or to report a damaged one.
 const REFUSAL_TIMEOUT: Span = Span::secs(20);
@@ -43,7 +43,7 @@ pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
 }
 
-/// Flips one bit of a random byte that is not zero; returns false if the random file has none.
+/// Flips one bit of a random byte that is not zero; returns false if the random file has no such byte.
 fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
     let mut files = files_of(&data.join("log"))?;
     files.extend(files_of(&data.join("snap"))?);
@@ -59,7 +59,7 @@ fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
     Ok(true)
 }
 
-/// Deletes a log file of a member that holds needed records.
+/// Deletes one of a member's log segments that holds records which are still needed.
 pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     cluster.stop(id)?;
@@ -98,7 +98,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
             "n{id} does not start, although its peers can repair its data: {last}"
         )));
     }
-    // Another thread writes the log, so the member may answer before the line is there.
+    // Another thread writes the process log, so the member may answer before the message appears there.
     let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_MESSAGE);
     if damaged && !cluster.wait_until(REFUSAL_TIMEOUT, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
@@ -109,7 +109,7 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 /// Replaces the directory of a member by an older copy, which the other members must refuse. Then restores the
 /// directory.
 ///
-/// The others recognise an old copy because they have met a later incarnation of the same disk. So the member must
+/// The others recognise an old copy because they have seen a later incarnation of the same disk. So the member must
 /// start at least twice after the copy is made, and the others must not restart after that.
 pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();

@@ -54,7 +54,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // With -l: after a failed run a member may still use it.
+        // Unmount lazily (-l), because after a failed run a member may still be using the disk.
         let unmounted = Command::new("umount").arg("-l").arg(&self.mount_point).status();
         if !unmounted.is_ok_and(|status| status.success()) {
             tracing::error!(mount_point = %self.mount_point.display(), "the small disk stays mounted");
@@ -179,8 +179,8 @@ impl Drop for Strace {
     }
 }
 
-/// System calls and their injected errors. After errors with a message the member must stop and log the message; the
-/// other errors may be temporary, and the member must wait until they have passed.
+/// The system calls and the errors injected into them. If an entry has a message, the member must stop and log it. The
+/// other errors may be temporary, so the member must wait until they pass.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),

@@ -1,7 +1,8 @@
 //! The load: clients that send random operations on a few keys, and record every call and result in a history.
 //!
 //! The histories of all clients are merged and checked for linearizability by the simulator's checker. Every twentieth
-//! operation of a client puts a new key that is never written again; at the end all acknowledged ones must exist.
+//! operation of a client puts a new key that is never written again; at the end all such keys whose put was
+//! acknowledged must exist.
 
 use crate::{
     arguments::Chaos,
@@ -64,7 +65,7 @@ struct Shared {
     unknown: AtomicU64,
     /// The gaps between answers that need a quorum. Stale reads do not count: a single member can answer them.
     gaps: Mutex<Gaps>,
-    /// Skip the final check of the keys.
+    /// Set if the run was abandoned. The clients then skip the final check of the keys.
     abandoned: AtomicBool,
 }
 
@@ -90,7 +91,7 @@ struct ClientRecord {
 /// The results of all clients together.
 #[derive(Debug)]
 pub struct Observations {
-    /// The merged history, without traces of locks and leases. All clients use the same clock.
+    /// The merged history, with the effects of the lock and lease clients removed. All clients use the same clock.
     pub history: History,
     /// Acknowledged keys that do not exist at the end.
     pub lost: Vec<String>,
@@ -236,7 +237,7 @@ impl Worker {
             // Nothing is ever sent: this waits for the next operation, or until the sender is dropped.
             let _ = stop_signal.recv_timeout(until(self.clock.now(), next));
         }
-        // The sender is dropped after the last fault. A client that has finished early waits for it here.
+        // The sender is dropped after the last fault. A client that has finished early waits here until then.
         let _ = stop_signal.recv();
         let mut lost = Vec::new();
         let keys_to_check = if self.shared.abandoned.load(Ordering::Acquire) { Vec::new() } else { self.kept.clone() };

@@ -14,11 +14,12 @@ use iosdb_harness::MemberProcess;
 use iosdb_server::Directory;
 use std::fs;
 
-/// Shortest and longest time without the member. For one heartbeat after a disk has left, the others refuse a new one.
+/// Shortest and longest time that the member is down. For one heartbeat interval after a member's disk disconnects, the
+/// others refuse a new disk for that member.
 const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 
-/// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. Every member must then name the
-/// same new disk as its voter.
+/// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
+/// the new disk votes for this member.
 pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
@@ -40,7 +41,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("{victim} lost disk {old}, and disk {new} votes instead"))
 }
 
-/// Waits until member `id` votes, and all members name the same disk for it, which is not `lost`. Returns that disk.
+/// Waits until member `id` votes, and all members agree on its disk, which must differ from `lost`. Returns that disk.
 fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
     let (mut agreed, mut ended) = (None, None);
     let disk = if lost.is_some() { "a new disk" } else { "one disk" };

@@ -22,7 +22,8 @@ pub fn prepare(root: &Path, nodes: u8, settings: &str, seed: u64) -> Result<(Loc
             match id.cmp(&other) {
                 Ordering::Greater => addresses.peer = relay.address(id, other),
                 Ordering::Equal => {}
-                // A member that knew where a higher id listens would connect directly and bypass the relay.
+                // If a member knew the real address of a member with a higher id, it would connect directly and bypass
+                // the relay.
                 Ordering::Less => addresses.peer.set_port(CLOSED_PORT),
             }
         }

@@ -1,4 +1,4 @@
-//! Network faults, injected by the relay. The proof of their effect is what the relay counted.
+//! Network faults, injected by the relay. The relay's counters prove that they took effect.
 
 use crate::{
     outcome::{FaultOutcome, RunError},
@@ -82,7 +82,7 @@ pub fn slow(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
 }
 
-/// Gives each link a random delay and jitter, and half of them little bandwidth.
+/// Gives each link a random delay and jitter, and limits the bandwidth of about half of the links.
 pub fn slow_all_links(cluster: &mut TestCluster) {
     set_all_links(cluster, |cluster| LinkConditions {
         delay: Span::millis(cluster.rng.random_range(1..=30)),

@@ -13,9 +13,9 @@ use iosdb_store::{Operation, encode};
 use rand::Rng;
 use std::ops::RangeInclusive;
 
-/// The bytes of one large value.
+/// The size range of one large value, in bytes.
 const VALUE: RangeInclusive<usize> = 50_000..=250_000;
-/// The bytes of a burst without a bottleneck. The watchers keep all values until the end of the run.
+/// The total bytes of a burst when there is no bottleneck. The watchers keep all values until the end of the run.
 const BURST_BYTES: usize = 4_000_000;
 /// The bytes per second of a narrow link or a slow disk. A burst is one second's worth of bytes.
 const BOTTLENECK: RangeInclusive<u64> = 1_000_000..=2_500_000;

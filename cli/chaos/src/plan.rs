@@ -84,7 +84,7 @@ impl Fault {
     ];
 
     /// Whether the fault only signals processes, and leaves their network and files alone.
-    pub fn stops_processes(self) -> bool {
+    pub fn is_process_fault(self) -> bool {
         matches!(self, Kill | KillAll | Pause | Stop)
     }
 

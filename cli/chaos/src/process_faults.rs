@@ -32,7 +32,7 @@ pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("all members, ended by SIGKILL, were away for {downtime}"))
 }
 
-/// Kills a member. It is a violation if the member has ended before.
+/// Kills a member. It is a violation if the member had already exited.
 pub fn kill_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     match cluster.members.get_mut(id).kill().and_then(|status| status.signal()) {
         Some(KILL) => Ok(()),

@@ -11,8 +11,8 @@
 //! members connect anew.
 //!
 //! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. Then the proxy stops reading, and TCP
-//! slows the sender down. With a bandwidth limit, the proxy reads no faster than that: like a real link, it buffers
-//! only a little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
+//! slows the sender down. With a bandwidth limit, the proxy reads no faster than the limit: like a real link, it
+//! buffers only a little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
 use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
@@ -36,7 +36,7 @@ const CHUNK: usize = 16 << 10;
 const QUEUE_MAX: usize = 64;
 /// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
 const RECEIVE_BUFFER: usize = 64 << 10;
-/// A throttled link compensates for a thread that wakes up to this much too late.
+/// A throttled link makes up for a late wake-up of its thread, by at most this much time.
 const CATCH_UP: Span = Span::millis(2);
 /// Timeout for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
 /// for a paused process the kernel accepts it.
@@ -101,7 +101,7 @@ struct LinkState {
     conditions: LinkConditions,
     stats: LinkStats,
     rng: ChaCha8Rng,
-    /// The time when the last admitted chunk has passed at the allowed bandwidth.
+    /// The time at which the last admitted chunk finishes transmission at the limited bandwidth.
     free_at: Time,
 }
 
@@ -143,7 +143,8 @@ impl Link {
         drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
     }
 
-    /// The time when a chunk that arrives now may leave: never before `previous_due`, the time of the chunk before it.
+    /// The time when a chunk that arrives now may leave: never before `previous_due`, when the previous chunk may
+    /// leave.
     fn due(&self, now: Time, previous_due: Time) -> Time {
         let mut state = self.state();
         let LinkConditions { delay, jitter, .. } = state.conditions;
@@ -213,7 +214,7 @@ struct RelayedConnection {
 }
 
 impl Relay {
-    /// Starts a proxy for each pair of the members with listen addresses `members`. The proxies listen on `ip`.
+    /// Starts a proxy for each pair of members. `members` are their listen addresses. The proxies listen on `ip`.
     pub fn start(members: &[SocketAddr], ip: Ipv4Addr, seed: u64) -> io::Result<Self> {
         let mut pairs = Vec::new();
         for dialer in 0..members.len() {

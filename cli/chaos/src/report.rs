@@ -63,7 +63,7 @@ pub struct Report {
     pub saved_in: Option<PathBuf>,
 }
 
-/// The number of attempts and effects of one fault, and the text of its last outcome.
+/// How often one fault was tried and how often it took effect, and the text of its last outcome.
 struct FaultSummary<'r> {
     tried: usize,
     took_effect: usize,
@@ -85,7 +85,7 @@ impl Report {
     /// The faults without any proven effect, each with the reason.
     pub fn ineffective_faults(&self) -> Vec<String> {
         let without =
-            self.faults.iter().map(|fault| (fault, self.tried(*fault))).filter(|(_, tried)| tried.took_effect == 0);
+            self.faults.iter().map(|fault| (fault, self.summarize(*fault))).filter(|(_, tried)| tried.took_effect == 0);
         without.map(|(fault, tried)| format!("{fault} ({})", tried.last)).collect()
     }
 
@@ -96,7 +96,7 @@ impl Report {
         }
     }
 
-    fn tried(&self, fault: Fault) -> FaultSummary<'_> {
+    fn summarize(&self, fault: Fault) -> FaultSummary<'_> {
         let rounds = || self.rounds.iter().filter(|round| round.fault == fault);
         let tried = rounds().filter(|round| !matches!(round.outcome, FaultOutcome::Skipped(_))).count();
         let took_effect = rounds().filter(|round| matches!(round.outcome, FaultOutcome::TookEffect(_))).count();
@@ -119,7 +119,7 @@ impl Report {
 
     fn to_text(&self) -> String {
         let row = |fault: &Fault| {
-            let FaultSummary { tried, took_effect, last } = self.tried(*fault);
+            let FaultSummary { tried, took_effect, last } = self.summarize(*fault);
             vec![fault.to_string(), tried.to_string(), took_effect.to_string(), last.to_owned()]
         };
         let rows: Vec<Vec<String>> = self.faults.iter().map(row).collect();
@@ -158,7 +158,7 @@ impl Report {
 
     fn to_json(&self) -> Value {
         let fault = |fault: &Fault| {
-            let FaultSummary { tried, took_effect, last } = self.tried(*fault);
+            let FaultSummary { tried, took_effect, last } = self.summarize(*fault);
             json!({"name": fault.name(), "tried": tried, "took_effect": took_effect, "last": last})
         };
         let (verdict, why) = match &self.end {

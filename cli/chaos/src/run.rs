@@ -114,7 +114,7 @@ fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<Faul
 
 /// Injects one fault and ends it. Half of the process faults happen on a slow network.
 fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    if fault.stops_processes() && cluster.rng.random_bool(0.5) {
+    if fault.is_process_fault() && cluster.rng.random_bool(0.5) {
         network_faults::slow_all_links(cluster);
     }
     match fault {

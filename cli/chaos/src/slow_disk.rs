@@ -48,7 +48,7 @@ impl SlowDisks {
         Ok(Self { library, controls: ids.map(control).collect::<Result<_, _>>().map_err(unwritable)? })
     }
 
-    /// The environment variables that put a member on its disk.
+    /// The environment variables that make a member use its slow disk.
     pub fn environment(&self, id: u8) -> [(&'static str, OsString); 2] {
         [
             ("LD_PRELOAD", self.library.clone().into()),

@@ -110,7 +110,7 @@ impl TestCluster {
         leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))
     }
 
-    /// The name of a member for reports, with a remark if it leads.
+    /// The name of a member for reports, which also says whether it is the leader.
     pub fn describe(&self, id: u8) -> String {
         if self.members.leader() == Some(id) { format!("n{id}, the leader") } else { format!("n{id}") }
     }

@@ -1,6 +1,6 @@
 //! Clients that watch all keys from the first revision on, one for each member, while faults are injected.
 //!
-//! At the end they must have seen the same changes in the same order, and among them every acknowledged write once.
+//! At the end they must have seen the same changes in the same order, including every acknowledged write exactly once.
 
 use crate::claim_rules::WatchedChanges;
 use iosdb::exit::CommandError;
@@ -57,7 +57,7 @@ impl Watchers {
     }
 
     /// Ends the watches, and returns the changes, or the violation that they show. `kept` are the keys that were
-    /// written once, and acknowledged.
+    /// written exactly once with an acknowledged put.
     pub fn finish(self, kept: &[String], abandoned: bool) -> Result<WatchedChanges, String> {
         let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
         let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;

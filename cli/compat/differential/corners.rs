@@ -44,7 +44,7 @@ fn watch_all(start_revision: i64) -> WatchCreateRequest {
 }
 
 impl Comparison {
-    /// Opens streams whose keys nobody writes, for [`Comparison::end_idle_streams`].
+    /// Opens watch streams on keys that are never written. [`Comparison::end_idle_streams`] checks them later.
     pub fn begin_idle_streams(&mut self) -> [Stream; 2] {
         self.streams.iter_mut().for_each(|stream| stream.send(&PROGRESS));
         for progress_notify in [false, true] {
@@ -163,7 +163,7 @@ impl Comparison {
         self.beyond_limit("size of a transaction", &wide(14));
     }
 
-    /// The previous entries of one revision take several times what the store puts into one reply.
+    /// Tests a revision whose previous entries are several times larger than the store's limit for one reply.
     pub fn large_revision(&mut self) {
         self.barrier();
         self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));

@@ -1,4 +1,4 @@
-//! Random requests. Keys, values and leases are few, so that requests conflict, and edge values are frequent.
+//! Random requests. They use few keys, values and leases, so that they conflict. Edge values are frequent.
 
 use bytes::Bytes;
 use iosdb_gateway::messages::etcdserverpb::{
@@ -34,7 +34,7 @@ const CORNERS: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) -
 
 pub struct Generator {
     random: ChaCha8Rng,
-    /// The current revision of both servers, and that of their last compaction.
+    /// The current revision of both servers. `compacted` is the revision of their last compaction.
     pub revision: i64,
     pub compacted: i64,
 }
@@ -65,7 +65,7 @@ impl Generator {
         if self.one_in(count) { draw(self) } else { T::default() }
     }
 
-    /// One of `count` values of an enum, or seldom an unknown one.
+    /// One of the `count` values of an enum, or occasionally an unknown value.
     fn variant(&mut self, count: i64) -> i32 {
         if self.one_in(25) { self.pick(&[count as i32, -1, i32::MAX]) } else { self.below(count) as i32 }
     }
@@ -86,7 +86,7 @@ impl Generator {
         self.pick(&LEASES)
     }
 
-    /// A revision at one of the two ends of the history, within it, or far off.
+    /// A revision at either end of the history, within it, or far outside it.
     pub fn revision(&mut self) -> i64 {
         match self.below(10) {
             0 => self.pick(&CORNERS),

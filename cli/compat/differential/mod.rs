@@ -1,7 +1,7 @@
 //! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
-//! are equal, except for the differences that `docs/etcd.md` lists. Each of those must occur.
+//! are equal, except for the differences that `docs/etcd.md` lists. Each listed difference must occur at least once.
 //!
-//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` chooses them.
+//! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed.
 
 mod corners;
 mod generator;
@@ -41,12 +41,12 @@ const PUT: &str = "KV/Put";
 const TXN: &str = "KV/Txn";
 const GRANT: &str = "Lease/LeaseGrant";
 
-/// Both arrays have Ios first, and etcd second.
+/// The state of the test. In both arrays, Ios comes first and etcd second.
 struct Comparison {
     servers: [Server; 2],
     streams: [Stream; 2],
     generator: Generator,
-    /// The open watches. Watch 0 stays, and sees every change.
+    /// The ids of the open watches. Watch 0 is never cancelled, and sees every change.
     watches: BTreeSet<i64>,
     /// The highest start revision of a watch so far.
     latest_start: i64,
@@ -124,7 +124,7 @@ impl Comparison {
         results.map(|result| result.map(|mut responses| responses.pop().unwrap()))
     }
 
-    /// Makes a call for which no difference is listed. Returns whether it has succeeded.
+    /// Makes a call whose answers must be equal on both servers. Returns whether the call succeeded.
     fn equal<R: HasHeader>(&mut self, method: &str, request: &(impl Message + Debug)) -> bool {
         let [ios, etcd] = self.call::<R>(method, request);
         self.same(request, &ios, &etcd);
@@ -167,7 +167,7 @@ impl Comparison {
         self.same(range, &results[0], &results[1]);
     }
 
-    /// Go's sort is stable for up to 12 items.
+    /// Allows for a different order of keys that tie in a sorted range. Go's sort is stable only for up to 12 items.
     fn align_ties(&mut self, range: &RangeRequest, ios: &mut RangeResponse, etcd: &RangeResponse) {
         let rank = |pair: &KeyValue| match range.sort_target() {
             SortTarget::Key => (0, pair.key.clone()),
@@ -215,7 +215,7 @@ impl Comparison {
         }
     }
 
-    /// No events may be in flight, because etcd would lose their previous entries.
+    /// Compacts both servers. No events may be in flight, because etcd would lose their previous entries.
     fn compact(&mut self, revision: i64) {
         let request = CompactionRequest { revision, physical: true };
         if self.equal::<CompactionResponse>("KV/Compact", &request) {
@@ -230,7 +230,8 @@ impl Comparison {
                 self.differs("order of leases and their keys");
                 etcd.keys.sort();
             }
-            // The two servers are asked one after the other, on a machine that may be busy.
+            // The remaining TTLs may differ, because the servers are asked one after the other on a machine that may be
+            // busy.
             if ios.ttl > 0 && ios.ttl <= ios.granted_ttl && ios.ttl.abs_diff(etcd.ttl) <= 20 {
                 ios.ttl = etcd.ttl;
             }
@@ -249,7 +250,7 @@ impl Comparison {
         etcd.leases.iter().map(|lease| lease.id).collect()
     }
 
-    /// Compares all events so far, all keys now and at the oldest revision, and all leases.
+    /// Compares all events so far, all keys at the current and at the oldest revision, and all leases.
     fn whole_state(&mut self) {
         self.barrier();
         self.range(&all_keys());

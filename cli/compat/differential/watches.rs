@@ -25,7 +25,7 @@ pub struct Stream {
     call: ClientCall,
     /// Responses that create or cancel a watch.
     controls: VecDeque<WatchResponse>,
-    /// The events of each watch since the last barrier, and the number of their responses.
+    /// The events of each watch since the last barrier, and the number of responses that carried them.
     events: BTreeMap<i64, (Vec<Event>, usize)>,
     /// The revision that each open watch has reported as its progress.
     reached: BTreeMap<i64, i64>,
@@ -49,7 +49,7 @@ impl Stream {
         self.call.send(&WatchRequest { request_union: Some(request.clone()) });
     }
 
-    /// Takes responses until `is_done` holds.
+    /// Processes responses until `is_done` returns true.
     pub fn wait(&mut self, server: &mut Server, what: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
         let begun = Instant::now();
         loop {
@@ -126,7 +126,8 @@ impl Comparison {
         self.latest_start = self.latest_start.max(start);
     }
 
-    /// The watch must have no events in flight. An unknown id gets no answer, which the next barrier checks.
+    /// Cancels a watch, which must have no events in flight. An unknown id gets no answer, which the next barrier
+    /// checks.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
@@ -135,7 +136,7 @@ impl Comparison {
         }
     }
 
-    /// Waits until all watches have all events, and compares those.
+    /// Waits until every watch has received all its events, and compares the events of both servers.
     pub fn barrier(&mut self) {
         // A new revision distinguishes the awaited progress response from older ones.
         self.set("barrier", "", 0);

@@ -13,9 +13,9 @@ use std::{
 };
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/compat/http_clients");
-/// The key `a` from the first revision on. Its stream has two lines so far.
+/// A watch of the key `a` from the first revision on. Its stream initially has two lines.
 const WATCH: &str = r#"{"create_request": {"key": "YQ==", "start_revision": 1}}"#;
-/// Requests that change nothing, with their statuses.
+/// Requests that change nothing, with their expected status codes.
 const READS: [(&str, &str, &str, u16); 11] = [
     ("GET", "/readyz?verbose", "", 200),
     ("GET", "/health", "", 200),
@@ -46,7 +46,7 @@ struct Client {
     program: Vec<String>,
     url: String,
     version: &'static str,
-    /// The authority, and perhaps a certificate with its key.
+    /// The files of the CA certificate and, optionally, of a client certificate and its key.
     files: Vec<String>,
 }
 
@@ -101,7 +101,7 @@ fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
     (cluster, if has_client_ca { vec![ca, cert, key] } else { vec![ca] })
 }
 
-/// The first client speaks HTTP/1.1 without TLS.
+/// The clients to compare. The first one speaks HTTP/1.1 without TLS.
 fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
     let (plain, tls) = (format!("http://{}", cluster.http_address(0)), format!("https://{}", cluster.etcd_address(0)));
     let client = |program: &[&str], url: &String, version| {
@@ -125,7 +125,8 @@ fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
 fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
     for (method, path, body, status) in requests {
         for client in &clients[1..] {
-            // An election on a busy machine changes the term in the answers, so a difference has to repeat.
+            // An election on a busy machine changes the term in the answers, so a difference counts only if it
+            // persists.
             let pair = || [&clients[0], client].map(|client| client.ask(method, path, body));
             let agreed = (0..3).map(|_| pair()).find(|[expected, got]| expected == got && got.status == *status);
             let [expected, got] = agreed.unwrap_or_else(pair);

@@ -65,7 +65,7 @@ impl LocalCluster {
         self.members.iter_mut().try_for_each(MemberProcess::check)
     }
 
-    /// If several members claim to lead, the one with the highest view.
+    /// The id of the leader. If several members claim to lead, returns the one with the highest view.
     pub fn leader(&self) -> Option<u8> {
         let leading =
             self.members.iter().filter_map(MemberProcess::status).filter(|status| status.role == Role::Leader);

@@ -14,10 +14,11 @@ use std::{
 };
 
 const STATUS_TIMEOUT: Span = Span::millis(500);
-/// These variables set the addresses of a single member. Inherited by several members, they would collide.
+/// These variables set the addresses of a single member. If several members inherited them, their addresses would
+/// collide.
 const ADDRESS_VARIABLES: [&str; 5] = ["IOS_LISTEN_PEER", "IOS_LISTEN_CLIENT", "IOS_HTTP", "IOS_ETCD", "IOS_METRICS"];
 
-/// Dropping the value kills the process. Changed paths take effect at the next start.
+/// The process of one member. Dropping this value kills it. Changes to the paths take effect at the next start.
 #[derive(Debug)]
 pub struct MemberProcess {
     pub id: u8,
@@ -78,7 +79,7 @@ impl MemberProcess {
         Ok(())
     }
 
-    /// `None` before the start, and after the exit status was taken.
+    /// The process id. `None` before the start, and after the exit status was taken.
     pub fn pid(&self) -> Option<Pid> {
         self.child.as_ref().map(Pid::from_child)
     }
@@ -107,7 +108,7 @@ impl MemberProcess {
 
     /// Stops the process gracefully and waits for it. `None` if it is not running.
     pub fn stop(&mut self) -> Option<ExitStatus> {
-        // Waiting closes its standard input.
+        // `wait` closes the member's standard input, which tells it to stop.
         self.child.take()?.wait().ok()
     }
 

@@ -104,7 +104,8 @@ const ADVICE: &[(&str, &str)] = &[
 /// Commands, an `etcdctl` option, and its Ios equivalent. `None` means that the behaviour is the default in Ios.
 const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     ("put", "--ignore-lease", Some("--lease=keep")),
-    // As an alias, it would be suggested for words that are only data, such as `--content`.
+    // This is not a `clap` alias, because `clap` would then suggest it for words that are only data, such as
+    // `--content`.
     (ANY, "--consistency", Some("--read")),
     (ANY, "--consistency=l", Some("--read=leader")),
     (ANY, "--consistency=s", Some("--read=stale")),
@@ -139,7 +140,7 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
 
 const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
 
-/// Commands that take other arguments elsewhere, and advice for when they get too many or too few.
+/// Commands whose arguments differ in other programs, and advice for when they get too many or too few.
 const ARGUMENT_ADVICE: &[(&str, &str)] = &[
     ("put", "put a value with spaces in quotes. To read it from standard input: ios put KEY --file -"),
     ("delete", USE_PREFIX),
@@ -153,7 +154,7 @@ const ARGUMENT_ADVICE: &[(&str, &str)] = &[
 /// A wildcard that matches every command.
 const ANY: &str = "*";
 
-/// Whether `word` is one of `choices`, which `|` separates.
+/// Whether `word` is one of `choices`, which are separated by `|`.
 fn is_among(word: &[u8], choices: &str) -> bool {
     choices.split('|').any(|choice| choice.as_bytes().eq_ignore_ascii_case(word))
 }
@@ -162,7 +163,7 @@ fn applies_to(command: &str, commands: &str) -> bool {
     commands == ANY || is_among(command.as_bytes(), commands)
 }
 
-/// If `words` begin with the pattern: its placeholders, each with the text that it stands for.
+/// If `words` begin with the pattern, returns its placeholders, each with the text that it matched.
 fn matches<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'static str, &'w [u8])>> {
     let (mut words, mut found) = (words.iter().map(|word| word.as_bytes()), Vec::new());
     for part in pattern.split(' ') {
@@ -221,7 +222,7 @@ pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, Str
     let (mut line, position) = (line.to_vec(), command_position(root, line));
     let Some(first) = line.get(position) else { return Ok(line) };
     let own = root.find_subcommand(first.to_ascii_lowercase());
-    // `-h HOST` of redis-cli would print the help, and exit with 0.
+    // Otherwise the redis-cli option `-h HOST` would print the help and exit with 0.
     if own.is_none() && line[position - 1] == "-h" {
         return Err(format!("-h prints the help; {USE_ENDPOINTS}"));
     }

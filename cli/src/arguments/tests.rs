@@ -10,7 +10,7 @@ fn the_definition_is_consistent() {
 
 #[test]
 fn defaults_named_by_the_help_are_correct() {
-    // Without the line breaks.
+    // The line breaks of the help are removed before comparing.
     let help = Arguments::command().render_help().to_string();
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let attempts = iosdb_core::client::ClientOptions::default().suggest_election_after;

@@ -1,4 +1,4 @@
-//! Backups on disk: their series, and reading with a check of every byte.
+//! Backup files: naming and pruning a series of backups, and reading a backup while verifying its checksum.
 
 use super::target::{Target, Writer, directory_of};
 use crate::{
@@ -63,7 +63,8 @@ pub(super) fn read_head(path: &Path) -> Option<Head> {
 
 // ---- Series of backups.
 
-/// The name of a backup in a series: `path` with the date before its extension. `time` is that of [`Head`].
+/// The name of a backup in a series: `path` with the date before its extension. `time` has the format of the time in
+/// [`Head`].
 pub fn dated(path: &Path, time: &str) -> PathBuf {
     let date: String = time.chars().filter(|letter| !matches!(letter, '-' | ':')).collect();
     let (stem, end) = name_parts(path);
@@ -91,8 +92,8 @@ pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
     })
 }
 
-/// Deletes the oldest backups of a series, so that `keep` are left up to `written`, which is the new one. Files with a
-/// later date do not count: a wrong clock must not make the new backup look like the oldest.
+/// Deletes the oldest backups of a series, so that `keep` remain, counting the new backup `written`. Files with a later
+/// date do not count: a wrong clock must not make the new backup look like the oldest.
 pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), CommandError> {
     let directory = directory_of(path);
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
@@ -119,10 +120,10 @@ pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), Com
 /// A complete backup with a valid checksum.
 pub struct Backup {
     pub head: Head,
-    /// Length of the file.
+    /// The length of the file in bytes.
     pub bytes: u64,
     pub state: Machine<Store>,
-    /// The configuration of the cluster that it comes from.
+    /// The configuration of the cluster from which the backup was taken.
     pub configuration: ConfigurationDraft,
 }
 

@@ -85,7 +85,7 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
     let series = path;
     let path = &if is_series { dated(series, &utc(unix_ns())) } else { path.to_owned() };
     if is_series {
-        // Only the names with a date are written, so this one may be any plain file.
+        // A series writes only to names with a date, so any regular file may exist under the undated name.
         if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
             let message = "--every and --keep write files with a date in the name. Name a file, not a stream";
             return Err(CommandError::new(Exit::Usage, message));
@@ -135,13 +135,13 @@ impl From<CommandError> for CopyError {
     }
 }
 
-/// Copies a snapshot from a member that has reached the current revision. With `is_stale`, any member will do.
-/// Returns the first line of the backup, and its length.
+/// Copies a snapshot from a member that has reached the current revision. With `is_stale`, any member will do. Returns
+/// the first line of the backup, and the length of the backup in bytes.
 fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64), CommandError> {
     let unreachable = |why: String| CommandError::new(Exit::Unreachable, format!("no backup was taken: {why}"));
     let cluster = find_cluster(&endpoints(global)?, global.timeout).map_err(|error| unreachable(error.to_string()))?;
     let revision = if is_stale { Revision(0) } else { current_revision(global)? };
-    // Opening a pipe waits for its reader, so it comes before the timeout begins.
+    // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = Some(Writer::open(target)?);
     let mut clock = Clock::default();
     let deadline = clock.now() + global.timeout;
@@ -188,7 +188,8 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-/// `unused` is a writer that has written nothing. Without one, the target is opened again.
+/// Copies the snapshot of `source` to `target`. `unused` holds a writer that has written nothing yet; if it is empty,
+/// the target is opened again.
 fn copy_from(
     cluster: ClusterId,
     source: &Source,
@@ -219,7 +220,7 @@ fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64,
     let mut started = clock.now();
     while let Some(block) = copy.next_block()? {
         writer.write(&encoder.block(&block).map_err(invalid)?)?;
-        // Throttles the copy to a duty cycle of 50 %, for the sake of the member's other clients.
+        // Sleeps as long as the block took (a duty cycle of 50 %), so that the member can serve its other clients.
         wait(clock.now().since(started).min(THROTTLE_MAX));
         started = clock.now();
     }

@@ -1,4 +1,4 @@
-//! `ios restore` formats the data directory of a first member with the state of a backup.
+//! `ios restore` formats the data directory of an initial member of a new cluster with the state of a backup.
 
 use super::{
     arguments::Restore,

@@ -13,7 +13,7 @@ use std::{io, thread, time::Duration};
 /// Polling interval while a member is still taking its snapshot, or is overloaded.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A snapshot of which some blocks have arrived.
+/// A snapshot copy in progress.
 #[derive(Debug)]
 pub struct SnapshotCopy {
     connection: DirectConnection,

@@ -24,7 +24,7 @@ const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 const LINKS_MAX: usize = 40;
 
 pub enum Target {
-    /// A plain file, which may not exist yet. The path is no symbolic link.
+    /// A regular file, which may not exist yet. The path is not a symbolic link.
     File(PathBuf),
     /// A pipe or a character device.
     Stream(PathBuf),
@@ -47,7 +47,7 @@ impl Target {
             Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
                 Ok(Self::Stream(path.to_owned()))
             }
-            // An empty file may come from `mktemp`.
+            // An empty file may be overwritten, because it may come from `mktemp`.
             Some(found) if !found.is_file() || found.len() > 0 && read_head(path).is_none() => {
                 invalid("exists and is not a backup. Choose another name".to_owned())
             }
@@ -88,12 +88,12 @@ pub fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// A backup that is being written. A file is removed unless it is finished.
+/// A backup that is being written. An unfinished file is removed on drop.
 pub struct Writer {
     file: File,
     /// The target, for errors and for the final rename.
     path: PathBuf,
-    /// The name until a file is complete. `None` for a stream.
+    /// The temporary name that the file has until it is complete. `None` for a stream.
     unfinished: Option<Temporary>,
     written: u64,
 }
@@ -156,8 +156,8 @@ impl Writer {
     }
 }
 
-/// Removes the unfinished files that killed commands have left of this backup, or of its series. A command that still
-/// runs holds a lock on its file.
+/// Removes the unfinished files of this backup or its series that killed commands have left behind. A command that is
+/// still running holds a lock on its file.
 pub fn remove_abandoned(path: &Path) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {

@@ -19,13 +19,13 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// Sessions and connections of this client.
+/// The number of sessions, and of connections, that this client opens.
 const CONNECTIONS: usize = 10;
 /// Leases are refreshed in this interval, and live twice as long.
 const REFRESH_INTERVAL: Span = Span::secs(3);
-/// Leases in one refresh request.
+/// The number of leases in one refresh request.
 const REFRESH_BATCH: usize = 1000;
-/// Requests in flight during the preparation.
+/// The maximum number of requests in flight during the preparation.
 const IN_FLIGHT_MAX: usize = 512;
 const TIMEOUT: Span = Span::secs(20);
 
@@ -37,7 +37,7 @@ pub struct BackgroundLoad {
     /// key, which is never written.
     pub watched_rate: Option<u64>,
     pub leases: u32,
-    /// From this time after the start on, leases are no longer refreshed.
+    /// Leases are refreshed for this long after the start, and then left to expire.
     pub refreshes_for: Span,
 }
 
@@ -45,9 +45,9 @@ pub struct BackgroundLoad {
 pub struct BackgroundResult {
     pub watches: u32,
     pub leases: u32,
-    /// The time from the answer to a write until its event has arrived, in nanoseconds.
+    /// The time from the answer to a write until the arrival of its watch event, in nanoseconds.
     pub event_latency: Histogram<u64>,
-    /// Events of answered writes that did not arrive.
+    /// The number of watch events that never arrived although their write was answered.
     pub missing: u64,
 }
 
@@ -100,7 +100,7 @@ struct Worker {
     begin: Time,
     /// Answered writes of the watched key, by revision.
     writes: BTreeMap<Revision, Write>,
-    /// Events that arrived before the answer to their write.
+    /// The number of events, by revision, that arrived before the answer to their write.
     early: BTreeMap<Revision, u32>,
     /// Writes of the watched key that are not answered.
     writing: BTreeSet<OperationId>,
@@ -126,7 +126,7 @@ impl Worker {
         self.open_watches()?;
         self.grant_leases()?;
         self.begin = self.driver.now();
-        // The receiver waits for this.
+        // The send cannot fail, because `start` is waiting for it.
         let _ = ready.send(());
         let (mut refresh_at, mut write_at) = (self.begin + REFRESH_INTERVAL, self.begin);
         while !stop.load(Ordering::Relaxed) {
@@ -175,7 +175,7 @@ impl Worker {
             match event {
                 WatchEvent::Events { watch, payload, .. } => {
                     self.driver.consumed(watch, payload.len());
-                    List::<Event<'_>>::new(&payload).items().for_each(|event| self.reported(event.revision, now));
+                    List::<Event<'_>>::new(&payload).items().for_each(|event| self.record_event(event.revision, now));
                 }
                 WatchEvent::Ended { why, .. } => {
                     return Err(CommandError::new(Exit::Error, format!("a watch has ended: {why}")));
@@ -185,7 +185,7 @@ impl Worker {
         Ok(())
     }
 
-    fn reported(&mut self, revision: Revision, now: Time) {
+    fn record_event(&mut self, revision: Revision, now: Time) {
         match self.writes.get_mut(&revision) {
             Some(write) => {
                 write.reported += 1;
@@ -219,7 +219,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Each lease has a key.
+    /// Grants all leases, and attaches one key to each.
     fn grant_leases(&mut self) -> Result<(), CommandError> {
         let leases = self.background.leases;
         self.execute(leases, |number| vec![Operation::Grant { lease: lease(number), ttl: REFRESH_INTERVAL.times(2) }])?;

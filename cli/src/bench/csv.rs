@@ -36,12 +36,19 @@ impl CsvFiles {
     }
 
     /// Appends a successful request to `latency.csv`. `number` counts the requests of a run from 1.
-    pub fn request(&mut self, start_unix_ns: u64, number: u64, took: Span, tries: u32, read: bool) -> io::Result<()> {
+    pub fn append_request(
+        &mut self,
+        start_unix_ns: u64,
+        number: u64,
+        took: Span,
+        tries: u32,
+        read: bool,
+    ) -> io::Result<()> {
         writeln!(self.latency, "{start_unix_ns},{number},{},{tries},{read}", took.0)
     }
 
     /// Appends a run to `results.csv`.
-    pub fn run(&mut self, clients: u32, total: Span, per_second: f64, kbps: f64) -> Result<(), CommandError> {
+    pub fn append_run(&mut self, clients: u32, total: Span, per_second: f64, kbps: f64) -> Result<(), CommandError> {
         let row = format!("{clients},{},{per_second:.2},{kbps:.2}", total.0 / 1_000_000);
         let written = self.latency.flush().and_then(|()| writeln!(self.results, "{row}"));
         written.map_err(|error| failed(&self.directory, error))

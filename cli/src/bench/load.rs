@@ -2,13 +2,14 @@
 //!
 //! *Closed loop.* Each client sends a request, waits for the answer, waits for the interval, and starts again. So a
 //! slow server gets fewer requests.
+//!
 //! *Open loop.* Request i is due at begin + i / rate. An idle client sends it at once; if all clients are busy, it
 //! waits. Latency counts from the due time, so it includes this wait. If a server stalls for a second, all requests of
 //! that second show it, not only the few that were in flight: there is no coordinated omission.
 //!
-//! Latency is measured for requests that are due in the *window*, which begins after the warm-up. Throughput counts
-//! requests that succeed within the window. If the window is a fixed time, these include requests that were due before
-//! it, which make up for those that succeed after it.
+//! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
+//! Throughput counts requests that succeed within the window. If the window is a fixed time, these include requests
+//! that were due before it, which make up for those that succeed after it.
 
 use super::{
     cpu::{CpuTime, Servers},
@@ -60,7 +61,7 @@ impl Plan {
     }
 }
 
-/// A callback for the progress: the finished part and the whole, both in nanoseconds or both in requests.
+/// A progress callback. It receives the amount done and the total, both in nanoseconds or both in requests.
 pub type OnProgress<'a> = &'a mut dyn FnMut(u64, u64);
 
 /// Runs one plan and returns its measurement. Each successful request is appended to `csv_files`.
@@ -162,7 +163,7 @@ struct Generator<'a> {
     phase: Phase,
     /// The offset from the driver's clock to Unix time, in nanoseconds.
     unix_offset: u64,
-    /// The number of sent requests that were due in the window.
+    /// The number of sent requests that were due in the measurement window.
     due: u64,
     measured: Measurement,
 }
@@ -227,7 +228,7 @@ impl<'a> Generator<'a> {
             self.driver.turn(limit).map_err(poll_failed)?;
             ended.extend(self.driver.completions());
             for completion in ended.drain(..) {
-                self.ended(completion)?;
+                self.handle_completion(completion)?;
             }
         }
     }
@@ -290,7 +291,7 @@ impl<'a> Generator<'a> {
         self.pending.begin(operation, PendingRequest { due, read, number });
     }
 
-    fn ended(&mut self, completion: Completion) -> Result<(), CommandError> {
+    fn handle_completion(&mut self, completion: Completion) -> Result<(), CommandError> {
         let Some(request) = self.pending.end(completion.operation) else { return Ok(()) };
         self.schedule.end(completion.at);
         let within = match self.phase {
@@ -311,7 +312,7 @@ impl<'a> Generator<'a> {
         self.measured.record(request.read, took, &completion);
         if let Some(csv_files) = self.csv_files.as_mut().filter(|_| done) {
             let start = request.due.0.wrapping_add(self.unix_offset);
-            let written = csv_files.request(start, number, took, completion.tries, request.read);
+            let written = csv_files.append_request(start, number, took, completion.tries, request.read);
             written.map_err(|error| CommandError::system("write latency.csv", error))?;
         }
         Ok(())
@@ -331,7 +332,7 @@ impl<'a> Generator<'a> {
 struct PendingRequest {
     due: Time,
     read: bool,
-    /// Counts the measured requests from 1; `None` during the warm-up.
+    /// The request's number among the measured requests, from 1. `None` during the warm-up.
     number: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! A temporary cluster, for measurements that name none.
+//! A temporary cluster, for benchmarks whose command line names no cluster.
 
 use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::Temporary};
 use iosdb_core::Span;

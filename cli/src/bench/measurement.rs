@@ -8,7 +8,7 @@ use iosdb_core::{Span, client::Outcome};
 /// The measured requests of one run. Only successful requests count for latency and throughput.
 pub struct Measurement {
     pub clients: u32,
-    /// The measured time, without warm-up.
+    /// The length of the measurement window, which excludes the warm-up. Below, "the window" means this one.
     pub window: Span,
     /// Latencies in nanoseconds of successful writes that were due in the window.
     pub puts: Histogram<u64>,
@@ -16,15 +16,15 @@ pub struct Measurement {
     pub gets: Histogram<u64>,
     /// Requests that succeeded within the window, even if they were due before it.
     pub done_in_window: u64,
-    /// Bytes of the keys and values of `done_in_window`.
+    /// The total size in bytes of the keys and values of the requests counted in `done_in_window`.
     pub bytes_in_window: u64,
-    /// Requests of the window that certainly had no effect.
+    /// Requests due in the window that certainly had no effect.
     pub not_done: Failures,
-    /// Requests of the window with an unknown outcome.
+    /// Requests due in the window whose outcome is unknown.
     pub unknown: Failures,
     /// Requests due in the window that were never sent, because all clients were busy.
     pub behind: u64,
-    /// Requests of the window that were sent more than once.
+    /// Requests due in the window that were sent more than once.
     pub sent_again: u64,
     /// Processor time used in the window.
     pub used: CpuTime,
@@ -61,7 +61,7 @@ impl Measurement {
         }
     }
 
-    /// Adds a finished request of the window. `took` is the time since it was due.
+    /// Records a finished request that was due in the window. `took` is the time since it was due.
     pub fn record(&mut self, read: bool, took: Span, completion: &Completion) {
         self.sent_again += u64::from(completion.tries > 1);
         match &completion.outcome {
@@ -74,12 +74,12 @@ impl Measurement {
         }
     }
 
-    /// The number of successful requests of the window.
+    /// The number of successful requests that were due in the window.
     pub fn done(&self) -> u64 {
         self.puts.len() + self.gets.len()
     }
 
-    /// The number of finished requests of the window, successful or not.
+    /// The number of finished requests that were due in the window, successful or not.
     pub fn finished(&self) -> u64 {
         self.done() + self.not_done.count + self.unknown.count
     }

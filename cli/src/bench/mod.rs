@@ -154,7 +154,7 @@ fn run_once(
     bar.finish_and_clear();
     let measured = measured?;
     if let Some(csv_files) = csv_files {
-        csv_files.run(plan.clients, measured.window, measured.per_second(), measured.kbps())?;
+        csv_files.append_run(plan.clients, measured.window, measured.per_second(), measured.kbps())?;
     }
     Ok((plan, measured))
 }

@@ -22,7 +22,7 @@ use std::path::Path;
 /// Synced writes cycle through a file with this many slots. Like a journal segment, the file is first filled with
 /// zeros.
 const SLOTS: u64 = 1024;
-/// Puts before the measurement begins.
+/// The number of puts that are sent before the measurement begins.
 const WARM_UP: u64 = 100;
 
 /// `ios bench disk`: measures synced writes in each chosen mode. The modes are interleaved, so that other load on the

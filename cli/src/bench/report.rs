@@ -109,7 +109,7 @@ fn sweep_row(measured: &Measurement) -> Vec<String> {
     row
 }
 
-/// The processor time per request. That of the servers is known only if they run on this machine.
+/// The processor time per request. The servers' time is known only if they run on this machine.
 fn processor(servers: &Servers, measured: &Measurement) -> String {
     let (client, by_servers) = measured.processor_us();
     let Servers { found, members, .. } = servers;

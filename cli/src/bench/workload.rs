@@ -40,7 +40,7 @@ pub struct Workload {
     pub length: Length,
 }
 
-/// The end of a measurement.
+/// How long a measurement lasts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Length {
     /// Measures all requests that are due within this time.
@@ -58,7 +58,7 @@ impl Default for Workload {
 
 impl Workload {
     /// Combines the options with the workload file. Fails if the file is invalid or the keys are too short to be
-    /// different.
+    /// distinct.
     pub fn new(load: &Load) -> Result<Self, CommandError> {
         let mut workload = match &load.workload {
             Some(path) => Self::load(path)?,
@@ -115,7 +115,7 @@ impl Workload {
 
 /// The prefix of all keys, truncated if the keys are short. It separates them from application keys.
 const PREFIX: &[u8] = b"bench/";
-/// The number of different values: each is a piece of the same random bytes, from another offset.
+/// The number of distinct values. Each value is a slice of the same random bytes, starting at a different offset.
 const VALUE_OFFSETS: usize = 4096;
 
 /// Generates random requests of a workload, the same ones in every run.
@@ -124,7 +124,7 @@ pub struct RequestGenerator {
     keys: u64,
     key: Vec<u8>,
     digits: usize,
-    /// Random letters; a value begins at one of the first [`VALUE_OFFSETS`].
+    /// Random letters. A value starts at one of the first [`VALUE_OFFSETS`] offsets.
     bytes: Vec<u8>,
     value_size: usize,
     random: u64,
@@ -145,21 +145,22 @@ impl RequestGenerator {
             value_size: workload.value_size,
             random: 0x9e37_79b9_7f4a_7c15,
         };
-        requests.bytes = (0..VALUE_OFFSETS + workload.value_size).map(|_| b'a' + requests.below(26) as u8).collect();
+        requests.bytes =
+            (0..VALUE_OFFSETS + workload.value_size).map(|_| b'a' + requests.random_below(26) as u8).collect();
         requests
     }
 
     /// Returns whether the next request is a read, and its encoding.
     pub fn next_request(&mut self) -> (bool, Bytes) {
-        let read = self.below(100) < self.reads;
-        let key = self.below(self.keys);
+        let read = self.random_below(100) < self.reads;
+        let key = self.random_below(self.keys);
         let request = if read { self.get(key) } else { self.put(key) };
         (read, request)
     }
 
     /// Encodes a put of key number `number` with a random value.
     pub fn put(&mut self, number: u64) -> Bytes {
-        let from = self.below(VALUE_OFFSETS as u64) as usize;
+        let from = self.random_below(VALUE_OFFSETS as u64) as usize;
         self.set_key(number);
         let value = &self.bytes[from..from + self.value_size];
         encode(&[Operation::put(&self.key, value)]).expect("one operation within the limits")
@@ -179,7 +180,7 @@ impl RequestGenerator {
     }
 
     /// A random number below `limit`, from xorshift64*. Its small bias does not matter here.
-    fn below(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         self.random ^= self.random >> 12;
         self.random ^= self.random << 25;
         self.random ^= self.random >> 27;

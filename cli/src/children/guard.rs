@@ -33,10 +33,10 @@ use std::{
 
 /// How long the guard may take to notice that the machine was suspended.
 const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
-/// How long leftover processes may take to exit by themselves, capped by the grace period. A filter such as the one in
-/// `exec > >(tee log)` gets the end of its input only when the command has ended.
+/// How long processes that outlive the command may take to exit by themselves, capped by the grace period. A filter
+/// such as the one in `exec > >(tee log)` gets the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
-/// Other systems have no subreapers. There, the guard's process group stands in for its descendants.
+/// Only Linux has subreapers. On other systems, the guard's process group stands in for its descendants.
 const SEES_DESCENDANTS: bool = cfg!(target_os = "linux");
 
 struct Guard {
@@ -63,15 +63,16 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     let (sender, events) = channel();
     let wake = sender.clone();
     signals::handle(&[&signals::FORWARDED[..], &[SIGCHLD]].concat(), move |_| drop(wake.send(None)))?;
-    // The end of the requests means that the parent has ended.
+    // If the stream of requests ends, the parent has exited, so the command is stopped.
     let mut requests = requests.chain([Request::Stop { grace: policy.grace }]);
     let read = move || requests.try_for_each(|request| sender.send(Some(request)));
     thread::Builder::new().spawn(read).map_err(|error| CommandError::system("start a thread", error))?;
     setsid().map_err(|error| CommandError::system("leave the terminal", error))?;
     tree::adopt_orphans()?;
-    // With this name, `pkill -9 ios` leaves the guard to clean up.
+    // The guard renames itself, so that it survives `pkill -9 ios` and can clean up.
     let _ = fs::write("/proc/self/comm", "guard");
-    // The command stays in the guard's process group. As a group leader, `setsid COMMAND` would fork and exit.
+    // The command stays in the guard's process group. If it led its own group, a command of the form `setsid COMMAND`
+    // would fork and exit.
     let child = program::tied_to_parent(&command[0], Signal::KILL)?.args(&command[1..]).stdin(stdin).spawn();
     let child =
         child.map_err(|error| CommandError::new(Exit::CannotRun, format!("cannot start a process: {error}")))?;
@@ -148,13 +149,14 @@ impl Guard {
         }
     }
 
-    /// Reaps the children that have ended. Returns whether none is left, and so no descendant either.
+    /// Reaps the children that have exited. Returns true if no child is left, which implies that no descendant is left.
     fn reap(&mut self) -> bool {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) if pid == self.command && self.code.is_none() => {
                     self.code = Some(code(ExitStatus::from_raw(status.as_raw())));
-                    // After a suspension of the machine, the command may end before the guard sees the time.
+                    // After the machine was suspended, the command may exit before the guard notices that the deadline
+                    // has passed.
                     self.was_interrupted |= self.deadline.kill_at <= self.clock.now();
                 }
                 Ok(Some(_)) => {}
@@ -164,8 +166,8 @@ impl Guard {
         }
     }
 
-    /// Signals that stop a program go to all its processes, as from a terminal or systemd. The others go to the command
-    /// alone: they would kill helpers that do not expect them.
+    /// Forwards a signal. Stop signals go to all processes of the command, as they would from a terminal or systemd.
+    /// Other signals go only to the command itself, because they would kill helpers that do not expect them.
     fn forward(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         if number == SIGTERM {
@@ -215,7 +217,8 @@ impl Guard {
     }
 }
 
-/// Errors do not matter: a process may have ended, and one that refuses signals is reported after SIGKILL.
+/// Sends the signals to all descendants. Errors are ignored: a process may have exited, and one that cannot be
+/// signalled is reported after SIGKILL.
 fn signal_all(signals: &[Signal]) {
     for Process { pid, .. } in tree::descendants(&[]) {
         signals.iter().for_each(|signal| _ = kill_process(pid, *signal));

@@ -78,14 +78,14 @@ pub fn run(command: &InternalCommand) -> Result<Exit, CommandError> {
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Policy {
-    /// The grace period between SIGTERM and SIGKILL when the parent has ended, or the command has left processes
+    /// The grace period between SIGTERM and SIGKILL if the parent has exited, or if the command has left processes
     /// behind.
     pub grace: Span,
     /// Whether processes may stay after the command has ended by itself.
     pub allows_daemons: bool,
 }
 
-/// When the command and its descendants get SIGTERM and SIGKILL, unless a later deadline comes first.
+/// When the command and its descendants get SIGTERM and SIGKILL, unless the deadline is extended before then.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Deadline {
     pub terminate_at: Time,
@@ -120,7 +120,8 @@ pub enum CommandEvent {
 pub struct CommandExit {
     /// The exit code, as shells report it.
     pub code: i32,
-    /// The command still ran at its deadline or at [`GuardedCommand::stop`]. So even 0 does not mean success.
+    /// Whether the command was still running at its deadline or at [`GuardedCommand::stop`]. If so, even exit code 0
+    /// does not mean success.
     pub was_interrupted: bool,
 }
 
@@ -237,7 +238,8 @@ fn read_messages<T: DeserializeOwned>(socket: UnixStream) -> impl Iterator<Item 
     BufReader::new(socket).lines().map_while(|line| serde_json::from_str(&line.ok()?).ok())
 }
 
-/// Passes on the guard's events until it has ended. If it was killed, kills all descendants but the `spared` ones.
+/// Forwards the guard's events until the guard exits. If the guard was killed, kills all descendants except the
+/// `spared` ones.
 fn supervise(
     guard: Pid,
     socket: UnixStream,

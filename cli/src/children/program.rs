@@ -30,16 +30,17 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
     Ok(if is_replaced { SELF_EXE.into() } else { path })
 }
 
-/// A command for `program` that gets `signal` when the thread that starts it ends, even by SIGKILL.
+/// Builds a command for `program`, which receives `signal` when the thread that started it ends, even by SIGKILL.
 ///
-/// The request has to be made between `fork` and `exec`, where only unsafe code can run. So `ios tie` makes it.
+/// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So `ios tie`
+/// requests it.
 pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, CommandError> {
     let mut command = Command::new(own_path()?);
     command.arg("tie").args([process::id().to_string(), signal.as_raw().to_string()]).arg("--").arg(program);
     Ok(command)
 }
 
-/// The other half of [`tied_to_parent`]. It returns only if the command cannot be run.
+/// Implements `ios tie` for [`tied_to_parent`]. Returns only if the command cannot be run.
 pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::set_parent_process_death_signal(Signal::from_named_raw(signal)) {
@@ -98,7 +99,7 @@ fn check_executable(path: &Path) -> io::Result<()> {
     Ok(access(path, Access::EXEC_OK)?)
 }
 
-/// The exit codes are those of shells.
+/// The error for a program that cannot be run, with the exit code that a shell would use.
 fn cannot_run(program: impl std::fmt::Display, error: &io::Error) -> CommandError {
     let exit = if error.kind() == ErrorKind::NotFound { Exit::CommandNotFound } else { Exit::CannotRun };
     CommandError::new(exit, format!("cannot run {program}: {error}"))

@@ -1,6 +1,6 @@
 //! Finds and kills the descendants of this process, whatever process group or session they are in.
 //!
-//! A subreaper becomes the parent of every orphan below it. So not even a daemon leaves its tree of processes.
+//! A subreaper becomes the parent of every orphan below it. So even a daemon remains one of its descendants.
 
 use crate::exit::CommandError;
 use iosdb_core::Span;
@@ -53,7 +53,7 @@ pub fn adopt_orphans() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// All descendants, parents first and zombies included, except for the `spared` ones and theirs.
+/// All descendants, parents first and zombies included, except for the `spared` ones and their descendants.
 pub fn descendants(spared: &[Process]) -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let entries = entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));

@@ -36,7 +36,7 @@ struct Holder<'a> {
     events: Receiver<ClaimEvent>,
     clock: Clock,
     started: Time,
-    /// The latest report that the claim is held.
+    /// The latest report that confirmed that the claim is held.
     holding: Option<Holding>,
     /// The key just ahead in the queue.
     predecessor: Option<Vec<u8>>,
@@ -60,7 +60,7 @@ pub fn run(
     let mut holder =
         Holder { store, timeout, target, arguments, sender, events, clock, started, holding, predecessor, last_error };
     holder.enqueue()?;
-    // The period, and the lease of the claim under which it was begun.
+    // The `--once-per` period, and the lease that the claim had when the period began.
     let mut period = None;
     let holding = loop {
         let holding = match holder.acquire()? {
@@ -96,7 +96,7 @@ impl Holder<'_> {
         (self.holding, self.predecessor) = (None, None);
         let options = ClaimOptions { target: Some(self.target.clone()), ttl: self.arguments.ttl, give_up: Time::NEVER };
         let sender = self.sender.clone();
-        // The receiver is gone only if this program is ending. The same holds for all other senders.
+        // The receiver is dropped only when this program exits, so every sender may ignore errors.
         let report = move |report| drop(sender.send(ClaimEvent::Report(report)));
         Ok(self.store.run_recipe(|seed| Claim::new(options, seed), report)?)
     }
@@ -107,7 +107,8 @@ impl Holder<'_> {
         Deadline { terminate_at: holding.until - Span(ttl / 3), kill_at }
     }
 
-    /// Waits until the claim is held for long enough to start the command. The inner error is a signal to stop.
+    /// Waits until the claim is held and has enough time left to start the command. The inner error is the number of a
+    /// stop signal that arrived first.
     fn acquire(&mut self) -> Result<Result<Holding, i32>, CommandError> {
         let wait = if self.arguments.r#try { Span::ZERO } else { self.arguments.wait.unwrap_or(Span::FOREVER) };
         let mut check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
@@ -115,7 +116,7 @@ impl Holder<'_> {
             let now = self.clock.now();
             let ready = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
             let limit = match (&ready, &self.predecessor) {
-                // Events that have already arrived come first.
+                // The claim is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started + wait,
                 // Only the cluster can report that the lock is taken, so the request timeout applies even with a
@@ -142,7 +143,8 @@ impl Holder<'_> {
     fn report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
         match report {
             Report::Waiting { behind } => {
-                // Cron would send the line by mail, although nothing is wrong.
+                // With `--try` or `--conflict-exit-code` nothing is printed: cron would mail the line although nothing
+                // is wrong.
                 if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
                     notice(format_args!("waiting: {} is ahead", behind.escape_ascii()));
                 }
@@ -151,7 +153,7 @@ impl Holder<'_> {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
                 (self.holding, self.predecessor) = (Some(holding), None)
             }
-            Report::Repeating { why } => self.retrying(why),
+            Report::Repeating { why } => self.report_retry(why),
             Report::Ended(End::Failed(why)) => {
                 return Err(CommandError::new(Exit::NotDone, format!("not obtained: {why}")));
             }
@@ -164,7 +166,7 @@ impl Holder<'_> {
         Ok(())
     }
 
-    fn retrying(&mut self, why: String) {
+    fn report_retry(&mut self, why: String) {
         if self.last_error.as_ref() != Some(&why) {
             notice(format_args!("trying again: {why}"));
             self.last_error = Some(why);
@@ -203,7 +205,7 @@ impl Holder<'_> {
         loop {
             match self.events.recv().expect("the holder has a sender") {
                 ClaimEvent::Report(Report::Held(holding)) => command.extend(self.deadline(&holding)),
-                ClaimEvent::Report(Report::Repeating { why }) => self.retrying(why),
+                ClaimEvent::Report(Report::Repeating { why }) => self.report_retry(why),
                 ClaimEvent::Report(Report::Ended(end)) => {
                     command.stop(REVOKED_GRACE);
                     is_lost = true;

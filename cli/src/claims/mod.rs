@@ -48,7 +48,7 @@ pub fn run(global: &Global, command: &ClaimCommand) -> Result<Exit, CommandError
             let target = Target { value: describe_holder(run).into(), ..Target::semaphore(bytes(name), *permits) };
             hold(global, target, run, None)
         }
-        // A registration has released its key by itself, so closing the client need not wait for the cluster.
+        // `register::run` removes its key itself, so closing the client need not wait for the cluster.
         ClaimCommand::Register(arguments) => {
             with_store(global, CLOSE_TIMEOUT, |store| register::run(global, store, arguments))
         }
@@ -77,7 +77,7 @@ fn with_store(
     store.with_timeout(if is_unreachable { CLOSE_TIMEOUT } else { close_timeout }.into()).close();
     match result? {
         0 => Ok(Exit::Ok),
-        // The command's own code, which may be any number.
+        // Exits with the code of the user's command, which may be any number.
         code => std::process::exit(code),
     }
 }
@@ -104,7 +104,7 @@ fn events() -> Result<(Sender<ClaimEvent>, Receiver<ClaimEvent>), CommandError> 
     Ok((sender, events))
 }
 
-/// The value of a lock's key. It leaves out the command's arguments, which may hold secrets.
+/// The value to store under a lock's key. It omits the command's arguments, which may contain secrets.
 fn describe_holder(run: &Run) -> String {
     serde_json::json!({
         "host": rustix::system::uname().nodename().to_string_lossy(),
@@ -115,7 +115,7 @@ fn describe_holder(run: &Run) -> String {
     .to_string()
 }
 
-/// Another client's value, for a message.
+/// Another client's value, truncated and without control characters, for use in a message.
 fn printable(value: &[u8]) -> String {
     String::from_utf8_lossy(value).chars().take(SHOWN_MAX).map(|c| if c.is_control() { '?' } else { c }).collect()
 }

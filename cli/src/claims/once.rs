@@ -12,9 +12,9 @@ use crate::{
 use iosdb_client::{LeaseId, Store};
 use iosdb_core::Span;
 
-/// The records are not below `NAME/`, where they would block the lock.
+/// The key prefix of the records. They are not stored under `NAME/`, where they would block the lock.
 const PREFIX: &[u8] = b".ios/once-per/";
-/// A period ends a tenth early, but at most this much.
+/// A period ends early by a tenth of its length, but by no more than this.
 const TOLERANCE_MAX: Span = Span::secs(600);
 
 /// A period in which the command has not succeeded yet.
@@ -27,7 +27,7 @@ impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
     pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
-        // The record may come from a run with a longer period.
+        // The record's age is checked, because it may come from a run with a longer period.
         if let Some(record) = store.get(&key)?
             && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {
@@ -57,7 +57,7 @@ impl Period {
     }
 
     pub fn cancel(self, store: &Store) {
-        // The lease has no key, and ends by itself if this fails.
+        // If revoking fails, the lease expires anyway, and no key is attached to it.
         let _ = store.revoke(self.lease);
     }
 }
@@ -67,7 +67,8 @@ fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
     Ok(store.lease(lease)?.map(|lease| lease.ttl.saturating_sub(lease.remaining).into()))
 }
 
-/// With the full length, a daily job would be skipped whenever it starts a moment earlier than the day before.
+/// The TTL of a period's lease, slightly shorter than the period. With the full length, a daily job would be skipped
+/// whenever it starts a moment earlier than the day before.
 fn ttl(period: Span) -> Span {
     Span(period.0 - (period.0 / 10).min(TOLERANCE_MAX.0))
 }

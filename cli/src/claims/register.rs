@@ -50,7 +50,7 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
             let replaced = sender.clone();
             scope.spawn(move || {
                 if let Err(error) = registration.keep_alive(store, &ended) {
-                    // The lease is gone with its cluster.
+                    // The lease belonged to the replaced cluster, so there is nothing to revoke.
                     registration.lease = None;
                     drop(replaced.send(ClaimEvent::Replaced(error)));
                 }
@@ -138,8 +138,8 @@ impl Registration<'_> {
             }
         };
         let key = self.key.escape_ascii();
-        // A new lease takes the key over, for example from a run that has crashed. Afterwards a later writer wins;
-        // otherwise two registrations would overwrite each other forever.
+        // A new lease takes the key over, for example from a run that has crashed. Once the key is written, another
+        // client's later write is left in place; otherwise two registrations would overwrite each other forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {

@@ -30,7 +30,7 @@ pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     }
 }
 
-/// Creates the lease for a later write. If this fails, that write is not done.
+/// Creates the lease for a later write. An error reports that write as not done.
 pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
-    store.grant(ttl.into()).map_err(|error| CommandError::from(error).of_preparation())
+    store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
 }

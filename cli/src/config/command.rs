@@ -64,10 +64,10 @@ pub struct Example {
     pub hosts: Vec<String>,
 }
 
-/// The maximum number of members in an example. On one host, more would run out of the default ports.
+/// The maximum number of members in an example. More members on one host would exhaust the default ports.
 const NODES_MAX: usize = 10;
 
-/// Parses a host into the form that it has before a port.
+/// Parses a host, and formats it for use in `host:port`: an IPv6 address gets brackets.
 fn host(text: &str) -> Result<String, String> {
     let text = text.trim();
     let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
@@ -204,7 +204,7 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
     let plain = file.members.iter().flat_map(|member| {
-        member.listens().filter(|address| file.tls.is_none() || member.listens_for_etcd() != Some(*address))
+        member.listen_addresses().filter(|address| file.tls.is_none() || member.etcd_listen_address() != Some(*address))
     });
     let exposed: Vec<&str> = plain.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {

@@ -1,4 +1,5 @@
-//! Reads a TOML file by the table of settings. Every error has its line, and an unknown key gets a suggestion.
+//! Reads a TOML file according to the table of settings. Every error names its line, and an unknown key gets a
+//! suggestion.
 //!
 //! An environment variable `IOS_<SECTION>_<KEY>` overrides the file.
 
@@ -157,8 +158,8 @@ impl<'t> Document<'t> {
         }
     }
 
-    /// An error with the line or variable of the first of these settings that is not a default. `keys` have the form
-    /// `key` or `section.key`.
+    /// An error that points to the line or variable of the first of `keys` that was set explicitly. `keys` have the
+    /// form `key` or `section.key`.
     pub fn error_about(&self, keys: &[&str], message: impl Into<String>) -> ConfigError {
         let given = self.resolved.iter().filter(|setting| setting.origin != Origin::Default);
         let found = keys.iter().find_map(|wanted| {

@@ -124,7 +124,7 @@ fn split(text: &str) -> Result<(&str, Option<String>), String> {
 /// The value after an equals sign, without quotes and comments.
 fn value(text: &str) -> Result<String, String> {
     let mut value = String::new();
-    // The length without trailing blanks; quoted blanks count.
+    // The length of the value without trailing whitespace. Quoted whitespace is kept.
     let mut kept = 0;
     let mut quoted = false;
     let mut rest = text.trim_start().chars();
@@ -173,7 +173,7 @@ impl IniEntry<'_> {
         self.value.as_deref().filter(|value| !value.is_empty()).ok_or_else(|| self.must_be("a text"))
     }
 
-    /// The value as a whole number from `least` to `most`.
+    /// The value as a whole number from `min` to `max`.
     pub fn number(&self, min: i64, max: i64) -> Result<i64, ConfigError> {
         let number = self.value.as_ref().and_then(|value| value.parse::<i64>().ok());
         let number = number.filter(|number| (min..=max).contains(number));

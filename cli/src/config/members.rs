@@ -18,7 +18,8 @@ pub struct MemberConfig {
     pub listen: Listen,
 }
 
-/// The listen addresses of a member, each as `host:port`. With `None` it listens on the address that others connect to.
+/// The listen addresses of a member, each as `host:port`. Where one is `None`, the member listens on the address that
+/// others connect to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Listen {
     pub peer: Option<String>,
@@ -42,31 +43,34 @@ impl MemberConfig {
     }
 
     /// The listen address for clients.
-    pub fn listens_for_clients(&self) -> &String {
+    pub fn client_listen_address(&self) -> &String {
         self.listen.client.as_ref().unwrap_or(&self.client)
     }
 
     /// The listen address for `http`, if configured.
-    pub fn listens_for_http(&self) -> Option<&String> {
+    pub fn http_listen_address(&self) -> Option<&String> {
         self.listen.http.as_ref().or(self.http.as_ref())
     }
 
     /// The listen address for `etcd`, if configured.
-    pub fn listens_for_etcd(&self) -> Option<&String> {
+    pub fn etcd_listen_address(&self) -> Option<&String> {
         self.listen.etcd.as_ref().or(self.etcd.as_ref())
     }
 
     /// The listen address for `metrics`, if configured.
-    pub fn listens_for_metrics(&self) -> Option<&String> {
+    pub fn metrics_listen_address(&self) -> Option<&String> {
         self.listen.metrics.as_ref().or(self.metrics.as_ref())
     }
 
     /// All listen addresses of the member.
-    pub fn listens(&self) -> impl Iterator<Item = &String> {
+    pub fn listen_addresses(&self) -> impl Iterator<Item = &String> {
         let peer = self.listen.peer.as_ref().unwrap_or(&self.peer);
-        let others =
-            self.listens_for_http().into_iter().chain(self.listens_for_etcd()).chain(self.listens_for_metrics());
-        [peer, self.listens_for_clients()].into_iter().chain(others)
+        let others = self
+            .http_listen_address()
+            .into_iter()
+            .chain(self.etcd_listen_address())
+            .chain(self.metrics_listen_address());
+        [peer, self.client_listen_address()].into_iter().chain(others)
     }
 }
 
@@ -95,7 +99,7 @@ pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<()
 
 /// Checks the listen addresses of one member. Other members may have the same ones, on other machines.
 pub fn check_listen(member: &MemberConfig) -> Result<(), String> {
-    let all: Vec<&String> = member.listens().collect();
+    let all: Vec<&String> = member.listen_addresses().collect();
     for (index, address) in all.iter().enumerate() {
         check_address(address)?;
         if all[..index].contains(address) {

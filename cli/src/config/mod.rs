@@ -37,7 +37,7 @@ pub struct ClusterFile {
     pub members: Vec<MemberConfig>,
     /// The replicated settings, which all members must agree on.
     pub configuration: Configuration,
-    /// The settings of each member, except for durability and client limits.
+    /// The per-member settings, except for durability and client limits.
     pub options: Options,
     pub persistence: Persistence,
     /// Limits of one member for all its clients together.
@@ -58,7 +58,7 @@ pub enum Replace {
     Auto,
 }
 
-/// The default of every setting. It lists no members.
+/// The default of every setting. The list of members is empty.
 impl Default for ClusterFile {
     fn default() -> Self {
         let draft = ConfigurationDraft { members: vec![NodeId(0)], ..ConfigurationDraft::default() };
@@ -199,8 +199,9 @@ impl ClusterFile {
         Ok(())
     }
 
-    /// Takes the other members of a running cluster from its roster, so that the new member `me` finds them. A listed
-    /// member stays as it is if its client address is the same: its peer address may be that of a proxy.
+    /// Adds the other members of a running cluster from its roster, so that the new member `me` can find them. A member
+    /// that is already listed with the same client address is left unchanged, because its peer address may be that of a
+    /// proxy.
     pub fn add_members(&mut self, me: NodeId, roster: &Roster) {
         for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != me) {
             if let Addresses { peer: Some(peer), client: Some(client), .. } = disk.addresses.clone()
@@ -236,8 +237,8 @@ fn variables() -> Vec<(String, String)> {
     ours.filter(|(name, _)| name.starts_with("IOS_")).collect()
 }
 
-/// The environment variables that a member also needs at its next start. Those of `[unsafe]` are left out, so that
-/// nobody repeats them without thinking.
+/// The environment variables that a member also needs at its next start. Those of `[unsafe]` are left out, so that a
+/// pasted command does not set them again unnoticed.
 pub fn persistent_variables() -> Vec<(String, String)> {
     let lasting = settings::SETTINGS.iter().filter(|setting| !["member", "unsafe"].contains(&setting.section));
     variables().into_iter().filter(|(name, _)| lasting.clone().any(|setting| setting.variable() == *name)).collect()

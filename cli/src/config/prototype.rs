@@ -42,7 +42,8 @@ const SECTIONS: [&str; 10] = [
     "config",
 ];
 
-/// Whether a file has the prototype's format. A file named `*.toml` never has, so that its errors are those of TOML.
+/// Whether a file has the prototype's format. A file named `*.toml` never counts as such, so that its errors are
+/// reported as TOML errors.
 pub fn is_ini(file: &str, text: &str) -> bool {
     let is_known = |section: &str| SECTIONS.iter().any(|known| known.eq_ignore_ascii_case(section));
     Path::new(file).extension().is_none_or(|ending| ending != "toml") && ini::sections(text).any(is_known)
@@ -81,7 +82,7 @@ struct Translation {
     members: Vec<Line>,
 }
 
-/// A line of the new file, and the line of the old file that caused it.
+/// A line of the new file, and the number of the line in the old file that it comes from.
 struct Line {
     text: String,
     from: usize,
@@ -131,7 +132,7 @@ const KNOWN: [SectionKeys; 10] = [
     SectionKeys::once("application", &["Name"]),
     SectionKeys::once("unsafe", &["DumpPersistentStorage", "PersistenceMode"]),
     OPTIONS,
-    // These are in files of clients.
+    // These sections appear in the configuration files of clients.
     SectionKeys::list("addresses", &["address"]),
     SectionKeys::once("parameters", &["Timeout", "Backoff", "ConnectRandom", "BeforeForce", "Application"]),
 ];
@@ -163,7 +164,8 @@ impl Translation {
         Ok(translation)
     }
 
-    /// The text of the new file, and for each of its lines the line of the old file that caused it; 0 for none.
+    /// The text of the new file, and for each of its lines the number of the line in the old file that it comes from,
+    /// or 0 if there is none.
     fn into_toml(self) -> (String, Vec<usize>) {
         let tables = [
             ("[cluster]", self.cluster),
@@ -324,7 +326,7 @@ mod tests {
         error.assert_eq(&refused.to_string());
     }
 
-    /// All keys, none with its default.
+    /// A file that sets every key to a value other than its default.
     const EVERY_KEY: &str = "\
 ; two servers
 [Servers]

@@ -1,8 +1,8 @@
-//! The table of all settings. Reading, suggestions for unknown keys, `ios config show`, `ios cluster set` and `show`,
+//! The table of all settings. Parsing, suggestions for unknown keys, `ios config show`, `ios cluster set` and `show`,
 //! and the reference in `docs/configuration.md` derive from it.
 //!
-//! A new setting is a field in the struct where it acts, with its default there, and a row here. Then
-//! `UPDATE_EXPECT=1 cargo test -p iosdb reference` rewrites the reference.
+//! To add a setting, add a field with its default to the struct that uses it, and a row here. Then `UPDATE_EXPECT=1
+//! cargo test -p iosdb reference` rewrites the reference.
 
 use super::{
     ClusterFile, MemberConfig, Replace,
@@ -13,7 +13,7 @@ use iosdb_server::Persistence;
 use std::path::PathBuf;
 use toml::de::DeValue;
 
-/// The values that the rows set, before they are validated together.
+/// The values that the rows of the table have set, before they are validated together.
 #[derive(Default)]
 pub(super) struct Draft {
     pub file: ClusterFile,
@@ -33,11 +33,12 @@ pub(super) struct Setting {
     pub description: &'static str,
     /// The valid values, for the sentence "... must be {expected}".
     pub expected: fn(&Draft) -> String,
-    /// The error is a detail to append to that sentence, or empty.
+    /// Stores a value in the draft. The error is a detail to append to the sentence above, or empty.
     pub read: fn(&mut Draft, &DeValue<'_>) -> Result<(), String>,
-    /// The value as TOML. `None` if only a missing key has this meaning.
+    /// The value as TOML. `None` if the value can be expressed only by omitting the key.
     pub write: fn(&Draft) -> Option<String>,
-    /// The request that gives the value to a running cluster, if that is possible.
+    /// Builds the change that applies the value to a running cluster. `None` if the setting cannot be changed at run
+    /// time.
     pub change: Option<fn(&Draft) -> Change>,
 }
 
@@ -229,7 +230,8 @@ impl Setting {
         let unquoted = DeValue::String(text.into());
         let Ok(value) = DeValue::parse(text) else { return self.set(draft, &unquoted) };
         match (self.read)(draft, value.get_ref()) {
-            // An empty reason means the wrong type: `60` is no duration, and the error for the string says why.
+            // An empty reason means the wrong type: the number `60` is not a duration, and reading it as a string gives
+            // an error that explains why.
             Err(why) if why.is_empty() => self.set(draft, &unquoted),
             _ => self.set(draft, value.get_ref()),
         }

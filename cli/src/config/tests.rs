@@ -19,7 +19,7 @@ client = "127.0.0.1:8080"
 fn listen_addresses_of_the_command_line_override_the_file() {
     let listen = "listen_peer = \"0.0.0.0:1\"\nlisten_client = \"0.0.0.0:2\"\n";
     let mut file = ClusterFile::parse("ios.toml", &format!("{MEMBERS}{listen}")).unwrap();
-    let listens = |file: &ClusterFile| file.member(NodeId(0)).unwrap().listens().cloned().collect::<Vec<_>>();
+    let listens = |file: &ClusterFile| file.member(NodeId(0)).unwrap().listen_addresses().cloned().collect::<Vec<_>>();
     assert_eq!(listens(&file), ["0.0.0.0:1", "0.0.0.0:2"]);
     assert_eq!(file.options, default_options(), "clients get the addresses to connect to");
     let http = Listen { client: Some("[::]:4".to_owned()), http: Some("10.0.0.1:3".to_owned()), ..Listen::default() };
@@ -60,7 +60,7 @@ fn missing_settings_have_defaults() {
     assert_eq!(file.member(NodeId(1)), None);
 }
 
-/// All keys, none with its default.
+/// A file that sets every key to a value other than its default.
 const EVERY_KEY: &str = r#"
 [cluster]
 quorum = "fixed:2"
@@ -418,7 +418,7 @@ fn a_local_cluster_does_not_inherit_automatic_replacement() {
     assert_eq!(settings, "[node]\nmax_batch = 7\n");
 }
 
-/// Fails if two rows have the same field, as after copying a row.
+/// Fails if two rows have the same field, which can happen when a row is copied.
 #[test]
 fn each_setting_has_its_own_field() {
     let values = |draft: &Draft| settings::SETTINGS.iter().map(|setting| (setting.write)(draft)).collect::<Vec<_>>();

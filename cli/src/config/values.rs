@@ -24,7 +24,7 @@ impl<T: 'static> ValueType<T> {
         Self { expected: expected.to_owned(), read: Box::new(read), write: Box::new(write) }
     }
 
-    /// The field only lets the compiler infer `T`.
+    /// Describes the valid values. The parameter `_field` exists only so that the compiler can infer `T`.
     pub fn expected(&self, _field: &T) -> String {
         self.expected.clone()
     }
@@ -43,7 +43,7 @@ impl<T: 'static> ValueType<T> {
         ValueType::new(&expected, move |value| read(value).map(Some), move |value| write(value.as_ref()?))
     }
 
-    /// Bounds for a field that the core does not validate.
+    /// Restricts the value to `range`, for a field that the core does not validate.
     pub fn within(self, range: impl RangeBounds<T> + 'static, expected: &str) -> Self
     where
         T: PartialOrd + Display,
@@ -119,7 +119,7 @@ pub(super) fn switch<T: Copy + PartialEq + 'static>(off: T, on: T) -> ValueType<
     ValueType::new("true or false", read, move |value| as_literal(&(*value == on)))
 }
 
-/// A string with the text form of `T`.
+/// A string that is parsed as a `T`.
 pub(super) fn parsed<T: FromStr<Err: Display> + Display + 'static>(expected: &str) -> ValueType<T> {
     ValueType::new(expected, |value| parse(string(value)?), as_string)
 }
@@ -159,7 +159,7 @@ pub(super) fn lease() -> ValueType<Option<Lease>> {
     ValueType::new("\"off\", or a duration and a maximum clock error, such as \"300ms/500ppm\"", read, write)
 }
 
-/// A boolean stands for `"on"` or `"off"`.
+/// The type of `thrifty`. It also accepts a boolean for `"on"` or `"off"`.
 pub(super) fn thrifty() -> ValueType<Thrifty> {
     let read = |value: &DeValue<'_>| switch(Thrifty::Off, Thrifty::On).read(value).or_else(|_| parse(string(value)?));
     ValueType::new("\"auto\", \"on\" or \"off\"", read, as_string)

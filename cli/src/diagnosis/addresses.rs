@@ -33,14 +33,14 @@ pub(super) fn harmless(subject: &Subject<'_>) -> Option<Diagnosis> {
     describe(subject).filter(|_| !is_harmful(subject))
 }
 
-/// The member listens where other machines cannot reach it, and lacks a link to one of them.
+/// The member listens where other machines cannot reach it, and has no connection to at least one peer.
 pub(super) fn harmful_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
-    loopback(subject).filter(|_| !subject.missing().is_empty())
+    loopback(subject).filter(|_| !subject.missing_peers().is_empty())
 }
 
-/// The member listens on a loopback address, but has all links through its outgoing connections.
+/// The member listens on a loopback address, but is connected to all peers through its outgoing connections.
 pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
-    loopback(subject).filter(|_| subject.missing().is_empty())
+    loopback(subject).filter(|_| subject.missing_peers().is_empty())
 }
 
 fn loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -81,7 +81,7 @@ pub(super) fn unreachable(member: &PolledMember) -> Advice {
 }
 
 /// Whether an address mismatch explains why `subject` has no connection to `peer`.
-pub(super) fn explain_missing_link(subject: &Subject<'_>, peer: NodeId) -> bool {
+pub(super) fn explains_missing_link(subject: &Subject<'_>, peer: NodeId) -> bool {
     let mut reports = subject.others().filter(|other| other.status.node == peer);
     reports.any(|other| other.host.peer_addresses != subject.report.host.peer_addresses)
 }
@@ -89,7 +89,7 @@ pub(super) fn explain_missing_link(subject: &Subject<'_>, peer: NodeId) -> bool 
 fn is_harmful(subject: &Subject<'_>) -> bool {
     let misleads_clients =
         |difference: &Difference<'_>| difference.key == "client" && difference.node == subject.status.node;
-    !subject.missing().is_empty() || differences(subject).iter().any(misleads_clients)
+    !subject.missing_peers().is_empty() || differences(subject).iter().any(misleads_clients)
 }
 
 fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {

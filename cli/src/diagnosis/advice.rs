@@ -21,7 +21,7 @@ impl<T: Into<String>> From<T> for Advice {
 }
 
 impl Advice {
-    /// Puts another step before this one.
+    /// Prepends the step `first` to this advice.
     pub fn after(mut self, first: &str) -> Self {
         self.text = format!("{first}, then {}", self.text);
         self
@@ -56,8 +56,8 @@ pub fn restart(member: &PolledMember) -> Advice {
     Advice { text: format!("restart it{}", member.on_machine()), commands: vec![command] }
 }
 
-/// Advice to run a member whose data is lost with an empty directory, which joins the cluster of the members that
-/// answer. If these still wait for the bootstrap, there is nothing to join.
+/// Advice to restart a member that has lost its data with an empty directory, so that it joins the members that answer.
+/// If those members are still waiting for the bootstrap, there is no cluster to join.
 pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
@@ -70,7 +70,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let join = format!("--join {} --replace", running(member, all));
     let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
     match (&member.start, member.node) {
-        // A service cannot be given further arguments, and nobody but the service may run in its directory.
+        // A service cannot be given further arguments, and no other process may use its directory.
         (Some(start), _) if is_service(&start.launch.start) => {
             let text = format!(
                 "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto as in \
@@ -84,7 +84,8 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     }
 }
 
-/// [`replace`] as a clause with the command in it, for a finding whose own commands are for a likelier cause.
+/// The advice of [`replace`] as one clause that includes the command. It is for a finding whose own commands address a
+/// more likely cause.
 pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     let Advice { text, commands } = replace(member, all);
     // The finding names the machine already.
@@ -92,7 +93,7 @@ pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     commands.iter().fold(text, |text, command| format!("{text}: `{command}`"))
 }
 
-/// The client address of another member that answers, as a word for a shell.
+/// The client address of another member that answers, quoted for a shell.
 pub fn running(member: &PolledMember, all: &[PolledMember]) -> String {
     let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
     running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint))

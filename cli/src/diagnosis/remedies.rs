@@ -91,7 +91,7 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
-    if subject.missing().is_empty() {
+    if subject.missing_peers().is_empty() {
         return "an election is under way: run this command again in a few seconds".into();
     }
     "start the stopped members, because a leader needs a quorum; if they run, check the network between them".into()

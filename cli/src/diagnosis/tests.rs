@@ -6,7 +6,8 @@ use super::{
 };
 use iosdb_core::{ClusterId, Index, NodeId, View, message::Utilization};
 
-/// The findings about the second member after a change to its report. The first value is true for a present problem.
+/// The findings about the second member after a change to its report. Each is paired with `true` if it is a current
+/// problem.
 fn findings_after_change(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
     findings_for(&[member(0, |_| ()), member(1, change)])
 }

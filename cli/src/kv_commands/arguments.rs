@@ -274,12 +274,12 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    /// The prefix that this option makes of a command's argument, or `None` if that stays a key. Without an argument,
-    /// the prefix is empty.
+    /// The prefix that `--prefix` selects, or `None` if the command's argument is a plain key. Without an argument, the
+    /// prefix is empty.
     pub fn of<'a>(&'a self, argument: Option<&'a OsString>) -> Result<Option<&'a [u8]>, CommandError> {
         let usage = |why| Err(CommandError::new(Exit::Usage, why));
         let Some(value) = &self.as_prefix else { return Ok(None) };
-        // `etcdctl` takes true or false after each flag.
+        // `etcdctl` accepts `=true` or `=false` after any flag.
         match (value.as_ref().map(|value| value.as_bytes()), argument.map(|argument| argument.as_bytes())) {
             (Some(b"true" | b"false"), None) => usage("the prefix is missing; write: --prefix PREFIX"),
             (Some(b"false"), Some(_)) => Ok(None),

@@ -33,10 +33,11 @@ use std::{
     path::Path,
 };
 
-/// Maximum number of keys in one request of an import. Each may need a deletion besides. The help of `ios import` names
-/// this number.
+/// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help of `ios
+/// import` names this number.
 const IMPORT_BATCH: usize = 500;
-/// Maximum bytes in one request of an import, exceeded by the last key. A member accepts 1.5 times this size.
+/// The size in bytes at which an import request is full. Its last key may exceed this size. A member accepts 1.5 times
+/// this size.
 const REQUEST_BYTES: usize = 400 << 10;
 /// The maximum line length. The largest value needs a quarter of it, even if each byte is escaped as six characters.
 const LINE_MAX: u64 = 8 << 20;
@@ -79,7 +80,7 @@ pub fn export(
     Ok(Exit::Ok)
 }
 
-/// The line of a key, or `None` if its lease has ended meanwhile.
+/// The export line for a key, or `None` if the key's lease has ended in the meantime.
 fn entry(
     connection: &mut Connection,
     pair: Pair<'_>,
@@ -145,7 +146,7 @@ struct ExportEntry {
     lease: Option<(LeaseId, Span)>,
 }
 
-/// Bytes from a text, or from a hexadecimal number.
+/// Decodes bytes that are given either as text or in hexadecimal.
 fn bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, String> {
     match (text, hex) {
         (Some(text), None) => Ok(text.into_bytes()),
@@ -163,7 +164,7 @@ fn bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8
 struct Reader<'f> {
     input: BufReader<&'f File>,
     name: String,
-    /// Number of the last line.
+    /// The number of the line that was read last.
     line: u64,
     head: ExportHeader,
     /// Keys read so far.
@@ -178,7 +179,7 @@ impl<'f> Reader<'f> {
         let head = ExportHeader { revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();
         let mut reader = Self { input: BufReader::new(file), name, line: 0, head, keys: 0, last: None };
-        let text = reader.line()?;
+        let text = reader.require_line()?;
         if backup::Head::parse(&text).is_some() {
             return Err(
                 reader.error_at_line("this is a backup, which bootstraps a new cluster: see `ios restore --help`")
@@ -197,7 +198,7 @@ impl<'f> Reader<'f> {
 
     /// Reads the next key. `None` after the last one, if the file is complete.
     fn next(&mut self) -> Result<Option<ExportEntry>, CommandError> {
-        let fields = self.line().and_then(|text| self.fields(&text))?;
+        let fields = self.require_line().and_then(|text| self.fields(&text))?;
         if let Some(keys) = fields.keys {
             if keys != self.keys {
                 return Err(self.error_at_line(&format!(
@@ -205,7 +206,7 @@ impl<'f> Reader<'f> {
                     self.keys
                 )));
             }
-            let is_at_end = self.text()?.is_none();
+            let is_at_end = self.read_line()?.is_none();
             return if is_at_end {
                 Ok(None)
             } else {
@@ -244,8 +245,8 @@ impl<'f> Reader<'f> {
     }
 
     /// Reads the next line. Fails at the end of the file.
-    fn line(&mut self) -> Result<Vec<u8>, CommandError> {
-        self.text()?.ok_or_else(|| {
+    fn require_line(&mut self) -> Result<Vec<u8>, CommandError> {
+        self.read_line()?.ok_or_else(|| {
             CommandError::new(
                 Exit::NotDone,
                 format!("{}: the file ends after line {}, and is cut off", self.name, self.line),
@@ -258,7 +259,7 @@ impl<'f> Reader<'f> {
     }
 
     /// Reads the next line. `None` at the end of the file.
-    fn text(&mut self) -> Result<Option<Vec<u8>>, CommandError> {
+    fn read_line(&mut self) -> Result<Option<Vec<u8>>, CommandError> {
         let mut text = Vec::new();
         let read = self.input.by_ref().take(LINE_MAX).read_until(b'\n', &mut text);
         read.map_err(|error| CommandError::system(&format!("read {}", self.name), error))?;
@@ -292,7 +293,7 @@ fn open(path: &Path) -> Result<File, CommandError> {
     let directory = temp_dir::create(&std::env::temp_dir(), "ios-import")?;
     let copy = directory.join("input");
     let file = File::options().read(true).write(true).create_new(true).open(&copy);
-    // Without a name, the file is gone when this process ends.
+    // The file is unlinked at once, so that it disappears when this process exits.
     let removed = std::fs::remove_dir_all(&directory);
     let mut file = file.map_err(|error| CommandError::system(&format!("make {}", copy.display()), error))?;
     removed.map_err(|error| CommandError::system(&format!("remove {}", directory.display()), error))?;
@@ -354,7 +355,7 @@ struct Import<'c> {
     connection: &'c mut Connection,
     written: u64,
     deleted: u64,
-    /// Whether `deleted` may be too low.
+    /// Whether the results of a request were lost, so that `deleted` may be too low.
     has_lost_results: bool,
     /// The revision of the last request.
     revision: Revision,
@@ -397,7 +398,8 @@ impl Import<'_> {
         }
     }
 
-    /// Sends operations as one request, and deletes what did not fit into their limit.
+    /// Sends operations as one request. If a delete operation reached its limit, deletes the rest of its range
+    /// afterwards.
     fn send(&mut self, batch: &[u8]) -> Result<(), CommandError> {
         let answer = self.ask(&Bytes::copy_from_slice(batch))?;
         self.revision = answer.revision;
@@ -418,7 +420,8 @@ impl Import<'_> {
         Ok(answer)
     }
 
-    /// Refreshes or grants the replacement of each lease in these entries, so that it has its full TTL.
+    /// For each lease in these entries, grants or refreshes the new lease that replaces it, so that the new lease has
+    /// its full TTL.
     fn renew(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (old, new): (Vec<LeaseId>, Vec<LeaseId>) =
@@ -451,7 +454,7 @@ fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), Comma
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < IMPORT_BATCH && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
-        // The deletion of keys before this one names two more keys.
+        // The key counts three times, because deleting the range before it adds two more keys to the request.
         bytes += 3 * entry.key.len() + entry.value.len();
         entries.push(entry);
     }

@@ -49,20 +49,19 @@ use std::{
     time::Duration,
 };
 
-/// The distance between the revisions of etcd and those of Ios. etcd cannot create this many revisions during an
-/// import.
+/// The offset of the revisions of Ios above those of etcd. etcd cannot create this many revisions during an import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
 /// Changes of several revisions are written together up to this many bytes.
 const BATCH_BYTES: usize = 400 << 10;
-/// Bytes of an operation in a request, without its key and value.
+/// The size of an operation in a request in bytes, excluding its key and value.
 const OPERATION_BYTES: usize = 32;
-/// Leases in one request.
+/// The maximum number of leases in one refresh request.
 const REFRESH_BATCH: usize = 10_000;
 /// The longest time between two reads of the leases of etcd.
 const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
 /// How long etcd must receive no writes before the import finishes.
 const QUIET_PERIOD: Span = Span::secs(1);
-/// How often the stores are compared, at the beginning and at the end, before the import gives up.
+/// How many times the stores are compared, at the beginning and at the end, before the import gives up.
 const COMPARISONS_MAX: usize = 5;
 /// Pause before another attempt to connect.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -103,7 +102,7 @@ struct Copied {
     /// The revision of etcd that was copied.
     revision: i64,
     keys: u64,
-    /// The number of keys that were different before.
+    /// The number of keys that differed before the copy.
     changed: u64,
 }
 
@@ -219,7 +218,7 @@ impl Import<'_> {
         Ok(answer)
     }
 
-    /// Copies until no compaction interferes.
+    /// Copies, and retries a limited number of times if the copy turns out to be stale.
     fn copy_with_retries(&mut self) -> Result<Copied, CopyError> {
         for _ in 1..COMPARISONS_MAX {
             match self.copy() {
@@ -283,7 +282,8 @@ impl Import<'_> {
             self.sync_leases()?;
             let Some(response) = self.source.next_watch_response(self.refresh_at)? else { continue };
             events.extend(response.events);
-            // More events of the last revision may follow.
+            // If the response is a fragment, more events of its last revision may follow, so that revision is held
+            // back.
             let last = events.last().filter(|_| response.fragment).map(revision_of);
             let whole = events.iter().take_while(|event| Some(revision_of(event)) != last).count();
             self.apply(events.drain(..whole).collect())?;
@@ -291,7 +291,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Writes events. Ios never shows a part of a revision, unless that is too long for a request.
+    /// Writes events. Each revision of etcd is applied atomically, unless it is too large for one request.
     fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
         let (mut changes, mut length) = (Changes::new(), 0);
         for revision in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
@@ -347,8 +347,8 @@ impl Import<'_> {
 
     // ---- Leases.
 
-    /// Refreshes the leases in Ios, as long as they exist in etcd. A lease that has ended there has no keys any more,
-    /// and ends here by itself.
+    /// Refreshes the leases in Ios that still exist in etcd. A lease that has ended in etcd has no keys any more, and
+    /// is left to expire in Ios.
     fn sync_leases(&mut self) -> Result<(), CopyError> {
         if self.source.now() < self.refresh_at {
             return Ok(());
@@ -391,7 +391,7 @@ impl Import<'_> {
         }
         let ttls = self.source.ttls(&leases)?;
         let grants = ttls.iter().map(|(lease, ttl)| request(&[Operation::Grant { lease: *lease, ttl: *ttl }]));
-        // A refusal means that an interrupted import has created the lease.
+        // Refusals are ignored: they mean that an interrupted import has already created the lease.
         self.connection.ask_all(Access::Write, grants).map_err(CopyError::Unreachable)?;
         self.leases.extend(ttls);
         self.schedule_refresh();
@@ -447,7 +447,7 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |entry| entry.mod_revision)
 }
 
-/// The length of an operation. Fails if Ios does not take its key or value.
+/// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
 fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
     let (limits, value) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
     if key.len() <= limits.key && value <= limits.value {

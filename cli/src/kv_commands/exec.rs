@@ -30,7 +30,7 @@ enum RunnerEvent {
 
 pub struct Runner {
     launcher: Launcher,
-    /// Queues an event, and ends the wait of the watch.
+    /// Queues an event, and wakes the watch loop.
     notify: Arc<dyn Fn(RunnerEvent) + Send + Sync>,
     events: Receiver<RunnerEvent>,
     clock: Clock,
@@ -40,7 +40,7 @@ pub struct Runner {
     due: Option<Time>,
     backoff: Span,
     running: Option<GuardedCommand>,
-    /// The signal by which this program ends when the run has ended.
+    /// The stop signal that was received. This program exits by that signal once the current run has ended.
     stopped_by: Option<i32>,
 }
 

@@ -36,8 +36,8 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
 
 /// Creates a lease for a write that follows.
 pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandError> {
-    let answer =
-        ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl }).map_err(CommandError::of_preparation)?;
+    let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl })
+        .map_err(CommandError::into_preparation_error)?;
     match outcome_of(&answer.reply)? {
         OperationReply::Granted { lease, .. } => Ok(lease),
         _ => Err(CommandError::new(Exit::Error, "invalid answer: it does not belong to the command")),
@@ -139,7 +139,7 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
 }
 
 /// When to refresh a lease again. `refreshed` is its time to live, or `None` if the refresh sent at `sent` has failed.
-/// The time to live may have begun when the refresh was sent.
+/// The time to live is counted from `sent`, the earliest moment at which it can have restarted.
 fn next_refresh(sent: Time, refreshed: Option<Span>, now: Time) -> Time {
     refreshed.map_or(now + RETRY_DELAY, |ttl| sent + Span(ttl.0 / 3))
 }

@@ -22,7 +22,7 @@ pub(super) const DELETE_BATCH: u32 = 1000;
 /// Reads a range of keys page by page.
 pub(super) struct Pages {
     next: Option<Bytes>,
-    /// The revision that is read. For the current revision, it is 0 until the first page arrives.
+    /// The revision at which all pages are read. If none was requested, it is 0 until the first page arrives.
     pub(super) revision: Revision,
 }
 
@@ -105,7 +105,7 @@ pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Re
     let keys = Keys::with_prefix(prefix, b"", &mut end);
     let revision = delete_keys(connection, keys, &mut deleted).map_err(|error| match deleted {
         0 => error,
-        // `NotDone` would be wrong: a part of the keys is deleted.
+        // `NotDone` would be wrong: some of the keys are already deleted.
         _ => CommandError::new(
             if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error },
             format!("{deleted} keys were deleted, then this failed: {error}"),
@@ -136,7 +136,7 @@ pub(super) fn delete_keys(
 /// The number of keys that one request has deleted, and whether there are more.
 pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
-        // Only a continuation key makes this reply too large for the reply cache, so the limit was reached.
+        // This reply is too large for the reply cache only if it has a continuation key, so the limit was reached.
         return Ok((DELETE_BATCH.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))

@@ -11,7 +11,7 @@ use iosdb_core::{
 use iosdb_store::Store;
 use lists::Listing;
 
-/// A store that holds `a` = `1` and a key that is not text, and what it replies to one more request.
+/// The reply to `request` from a store that holds `a` = `1` and a key that is not UTF-8.
 fn reply(request: &[u8]) -> Answer {
     let mut store = Store::default();
     let puts = [(&b"a"[..], &b"1"[..]), (b"b\xff", b"2")].map(|(key, value)| Operation::put(key, value));

@@ -38,7 +38,7 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
     data(&text).map(|()| exit)
 }
 
-/// Whether the conditions of a transaction held. Other operations have none.
+/// Whether the conditions of a transaction held. True for other operations, which have no conditions.
 fn holds(outcome: &OperationReply<'_>) -> bool {
     !matches!(outcome, OperationReply::Branch { held: false, .. })
 }
@@ -79,7 +79,7 @@ fn pair(pair: Pair<'_>) -> Value {
     Value::Object(object)
 }
 
-/// An object with one text, or one hexadecimal number.
+/// A JSON object with one field that holds `bytes`, as text or in hexadecimal.
 fn bytes(name: &str, bytes: &[u8]) -> Value {
     let mut object = Map::new();
     insert_bytes(&mut object, name, bytes);

@@ -22,7 +22,7 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
         (Some(key), _) => Keys::One(key.as_bytes()),
         (None, prefix) => Keys::with_prefix(arguments.flag.required(prefix.as_ref())?, b"", &mut end),
     };
-    // As in etcd, revision 0 stands for the present.
+    // As in etcd, revision 0 means that the watch starts now.
     let from = arguments.from.filter(|revision| *revision > 0).map(Revision);
     if let Some(command) = &arguments.exec {
         return run_command(connection, global, keys, from, command);
@@ -45,7 +45,8 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     }
 }
 
-/// Runs the command of `--exec` at the start, because changes may have been missed before it, and after changes.
+/// Runs the command of `--exec` once at the start, because earlier changes may have been missed, and then after
+/// changes.
 fn run_command(
     connection: &mut Connection,
     global: &Global,
@@ -84,7 +85,7 @@ fn begin(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
     notice(format_args!("watching from revision {from}"));
 }
 
-/// Waits for encoded events. There are none after the timeout, or if the client's waker was used.
+/// Waits for encoded events. Returns no events if the timeout expires or the client's waker is used.
 fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, CommandError> {
     let client = &mut connection.client;
     let mut event = client.next_watch_event();

@@ -17,7 +17,8 @@ const STATUS_TIMEOUT: Span = Span::millis(250);
 #[derive(Clone, Copy)]
 enum Leftovers {
     Nothing,
-    /// Files with which the member cannot vote. They are moved aside, because they may be needed to find the cause.
+    /// The directory has files, but the member cannot vote with them. They are moved aside, because they may be needed
+    /// to find the cause.
     Files,
 }
 
@@ -68,7 +69,7 @@ pub fn after_fence(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>
     }
 }
 
-/// `None` if there is no other member to join, or if a path cannot be printed.
+/// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.
 fn replacement(leftovers: Leftovers, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let mut others = file.members.iter().filter(|member| member.id != command.id).map(|member| &member.client);
     let running = others.clone().find(|address| ask_status(address.as_str(), STATUS_TIMEOUT).is_ok());

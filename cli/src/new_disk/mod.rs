@@ -2,11 +2,12 @@
 //! vote. `ios serve --join HOST:PORT --replace` does that at once, `replace = "auto"` after the old disk has been
 //! unreachable for `replace_after`.
 //!
-//! The directory is marked from before it joins until it votes. So a restart continues the replacement. A disk that has
-//! lost its vote is a learner too, but has no mark, and so it never takes the vote back.
+//! The directory is marked as joining before the member joins, and stays marked until it votes. So a restart continues
+//! the replacement. A disk that has lost its vote is a learner too, but has no mark, and so it never takes the vote
+//! back.
 //!
-//! Safety does not depend on the silence: the leader changes the voters by the log, as for `ios member replace`. The
-//! wait gives the old disk time to come back before it is useless.
+//! Safety does not depend on the old disk being unreachable: the leader changes the voters through the log, as for `ios
+//! member replace`. The wait gives the old disk time to come back before it loses its vote.
 
 pub mod advice;
 mod silence;
@@ -65,7 +66,7 @@ pub fn await_cluster(
             if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
                 wait_log.log(format!("this member waits, because {} still runs with another directory", command.id));
             } else if let Some(leader) = leader(&members) {
-                // For one heartbeat after the old disk has left, the others refuse a new one.
+                // The other members refuse a new disk for one heartbeat interval after the old disk has disconnected.
                 pause(config.options.heartbeat);
                 return Ok(Some(leader.endpoint.clone()));
             } else {
@@ -95,7 +96,7 @@ pub struct NewDisk {
 
 /// What a new disk waits for before it gets the vote.
 enum VoteCondition {
-    /// `ios member replace`.
+    /// The operator must run `ios member replace`.
     Operator,
     /// The disk only has to catch up with the log.
     CaughtUp,
@@ -104,18 +105,18 @@ enum VoteCondition {
 }
 
 impl NewDisk {
-    /// `None` if the directory has bootstrapped its cluster, or has had its vote.
+    /// `None` if the directory took part in bootstrapping its cluster, or has already received its vote.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let wait = match file.replace {
             _ if serve.replace => VoteCondition::CaughtUp,
             Replace::Auto => VoteCondition::Silence(file.replace_after),
             Replace::Manual => VoteCondition::Operator,
         };
-        let address = file.member(id).expect("checked by the caller").listens_for_clients().clone();
+        let address = file.member(id).expect("checked by the caller").client_listen_address().clone();
         Directory::is_joining(data).then(|| Self { global: global.clone(), id, address, data: data.to_owned(), wait })
     }
 
-    /// Returns when this disk votes.
+    /// Requests the vote when its condition is met, and returns once this disk is a voter.
     pub fn get_vote(self) {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         loop {

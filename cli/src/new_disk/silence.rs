@@ -15,11 +15,11 @@ const GAP_MAX: Span = Span::secs(30);
 /// The state of the old disk at one moment, as reported by the other members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Observation {
-    /// Quorums of both phases answer, and the old disk is connected to no member that answers.
+    /// The members that answer form a quorum of each phase, and the old disk is connected to none of them.
     Silent,
     /// The old disk is connected to this member.
     ConnectedTo(NodeId),
-    /// Too few members answer. The old disk may be working with the rest.
+    /// Too few members answer. The old disk may be connected to those that do not answer.
     NoQuorum,
 }
 
@@ -42,12 +42,12 @@ impl Observation {
 
 #[derive(Default)]
 pub struct Silence {
-    /// The first and the latest of an unbroken series of silent observations.
+    /// The times of the first and the latest observation in the current unbroken series of [`Observation::Silent`].
     observed: Option<(Time, Time)>,
 }
 
 impl Silence {
-    /// Records an observation. Unless the silence has lasted for `least`, the error names the reason to wait.
+    /// Records an observation. Unless the silence has lasted for `timeout`, the error names the reason to wait.
     pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
         let unbroken = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
         match observation {
@@ -69,7 +69,8 @@ mod tests {
     use crate::{config::ClusterFile, diagnosis::sample::member};
     use iosdb_core::ClusterId;
 
-    /// The second at which a silence of a minute is complete, with one observation at each of these seconds.
+    /// Makes one observation at each of `seconds`, and returns the first second at which the silence has lasted a
+    /// minute.
     fn complete_at(seconds: impl IntoIterator<Item = u64>, observation: impl Fn(u64) -> Observation) -> Option<u64> {
         let mut silence = Silence::default();
         seconds

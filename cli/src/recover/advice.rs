@@ -10,7 +10,8 @@ use crate::{
 };
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
-/// `None` if the members whose data directory exists, or may exist, contain a quorum of each phase.
+/// The finding for a permanently lost quorum. `None` if the members whose data directory exists, or may exist, contain
+/// a quorum of each phase.
 pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
         |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);

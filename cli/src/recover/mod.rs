@@ -1,9 +1,9 @@
 //! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
 //!
 //! There are three steps: `seal` on every machine whose disk is left, `build` with all these disks, and `ios restore`
-//! for every member of the new cluster. Each command prints the next one. `build` writes a backup and no data
-//! directory, so that there is one way from a state to a cluster, for any number of members. [`iosdb_core::recover`]
-//! determines whether any acknowledged write is lost, and up to which index the log is certain.
+//! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
+//! directory, so that `ios restore` is the only way to create a cluster from a state, whatever its number of members.
+//! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is certain.
 
 pub mod advice;
 pub mod arguments;
@@ -72,7 +72,8 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Checks that the configuration file lists the members that a disk knows. Otherwise they could run unnoticed.
+/// Checks that the configuration file lists all members that a disk knows of. An unlisted member could still be running
+/// unnoticed.
 fn check_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
     let file = connection::file(global)?;
@@ -110,9 +111,9 @@ fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
 
 /// The surviving disks, and the state recovered from them.
 struct Disks {
-    /// A row of the table for each.
+    /// One table row for each disk.
     rows: Vec<Vec<String>>,
-    /// The same as JSON.
+    /// One JSON object for each disk.
     objects: Vec<Value>,
     recovery: Recovery<Store>,
     cluster: ClusterId,
@@ -120,7 +121,7 @@ struct Disks {
     /// Members whose disks are missing.
     missing: NodeSet,
     is_whole: bool,
-    /// When the last of the disks was written.
+    /// The time of the most recent write to any of the disks.
     written: Option<u64>,
 }
 
@@ -196,7 +197,7 @@ fn row(path: &Path, remains: &SurvivingDisk<Store>, written: Option<u64>) -> Vec
     ]
 }
 
-/// Members as a part of a sentence or of an option.
+/// Member names separated by commas, for use in a sentence or an option.
 fn names(nodes: NodeSet) -> String {
     nodes.iter().map(|node| node.to_string()).collect::<Vec<_>>().join(",")
 }
@@ -219,7 +220,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         check_dead(global, disks.cluster)?;
         disks.recovery.give_up(dead);
         while disks.recovery.execute_next().is_some() {}
-        // In a later epoch, other disks may have voted.
+        // The log may have reached a later epoch, whose voters include further missing disks.
         let further = disks.recovery.missing();
         if !further.is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing.union(further)));
@@ -261,7 +262,7 @@ fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: Nod
 fn check_dead(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
     for member in members::ask_all(global)? {
         let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));
-        // A member that hangs accepts connections.
+        // A hung member accepts connections without answering, so that counts as running too.
         if is_of_cluster || member.answer.is_err() && member.is_connected {
             let message = format!(
                 "nothing was written: {} at {} still runs. Stop it, seal its disk and add it: then less is lost, or \

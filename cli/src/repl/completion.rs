@@ -15,7 +15,8 @@ use std::{cell::RefCell, collections::BTreeSet};
 
 /// The maximum number of keys in one request. No further request is sent once there are this many candidates.
 const KEYS_MAX: u32 = 100;
-/// The maximum number of requests for one completion. Each skips the rest of the folder in which the one before ended.
+/// The maximum number of requests for one completion. Each request skips the rest of the folder (the keys up to a
+/// slash) in which the previous request ended.
 const REQUESTS_MAX: usize = 20;
 
 /// Completes words, and suggests earlier lines.
@@ -90,8 +91,8 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
     arguments.next().is_some_and(is_key)
 }
 
-/// The keys that begin with `begun`, each up to its next slash, as they are typed. Keys that cannot be typed are left
-/// out. If the cluster does not answer, there are none.
+/// The keys that begin with `partial`, each cut after its next slash and quoted as the user would type it. Keys that
+/// cannot be typed are omitted. Empty if the cluster does not answer.
 fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {
@@ -100,7 +101,7 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
             let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
             candidates.extend(typed(name, slash.is_none()));
-            // `0` is the byte after the slash, so it leads past the whole folder.
+            // `0` is the byte after the slash, so the next page starts after the whole folder.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
         }
         if !more {
@@ -110,7 +111,8 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
             break;
         }
     }
-    // The editor inserts the common prefix of all candidates, which the unread keys may not share.
+    // The editor inserts the common prefix of all candidates, which the unread keys may not share. Adding `partial`
+    // itself as a candidate prevents that.
     if !candidates.is_empty() {
         candidates.extend(if partial.is_empty() { Some(String::new()) } else { typed(partial.as_bytes(), false) });
     }
@@ -127,7 +129,7 @@ fn page(connection: &mut Connection, prefix: &[u8], from: &[u8]) -> Option<(Vec<
     Some((found.pairs.items().map(|pair| pair.key.to_vec()).collect(), found.more))
 }
 
-/// A key as a word of a line. The quotes around a part of a key stay open.
+/// A key as the user would type it, quoted if necessary. For a partial key, the closing quote is omitted.
 fn typed(key: &[u8], is_whole: bool) -> Option<String> {
     let key = str::from_utf8(key).ok().filter(|key| !key.contains(is_unprintable))?;
     let is_plain = !key.starts_with(['"', '\'', '-']) && !key.contains(|c: char| c.is_whitespace() || c == ';');

@@ -1,6 +1,6 @@
-//! The commands of `ios` in the interactive client. A line that is no request of the store, such as `status` or
-//! `watch`, runs as a process of its own, exactly as `ios` with the same words would in a shell. Ctrl-C ends it and
-//! leads back to the prompt.
+//! The commands of `ios` in the interactive client. A line that is not a store request, such as `status` or `watch`,
+//! runs as a process of its own, exactly as `ios` with the same words would in a shell. Ctrl-C ends that process and
+//! returns to the prompt.
 
 use super::completion::subcommands;
 use crate::{
@@ -41,14 +41,16 @@ pub struct Program {
     command: Command,
 }
 
-/// Reads a line as a command of `ios`. `None` leaves it to the store. `is_request` is whether the store accepts it.
+/// Parses a line as a command of `ios`. `None` means that the store's parser handles the line. `is_request` is whether
+/// that parser accepts it.
 pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
-    // The store would take the option in `delete --all` for a key. `update` takes any words, as in the prototype.
+    // The store's parser would treat the option in `delete --all` as a key. `update` accepts any words, as in the
+    // prototype.
     let is_foreign = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
     let foreign: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_foreign(word)).map(str::as_bytes).collect();
-    // Between quotes, such a word is only a part of another one.
+    // Inside quotes, such a word is only part of a longer word, not an option.
     let is_whole = |words: Vec<Vec<u8>>| words.iter().any(|word| foreign.contains(&word[..]));
     let has_option = first != "update" && !foreign.is_empty() && text::words(line).is_ok_and(is_whole);
     if is_request && !has_option {
@@ -72,7 +74,8 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         Ok(arguments) => Some(program(words, arguments.command)),
         Err(help) if !help.use_stderr() => Some(ParsedLine::Help(help.to_string().trim_end().to_owned())),
         Err(_) if is_request || first == "if" => None,
-        // The store explains its own words. For those of other programs, the command line has the better advice.
+        // The store's parser reports errors in its own commands. For commands of other programs, the command-line
+        // parser has better advice.
         Err(_) if !has_option && VERBS.iter().any(|verb| verb.name == first) => None,
         Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
     }
@@ -89,7 +92,7 @@ fn program(words: Vec<OsString>, command: Option<Command>) -> ParsedLine {
     }
 }
 
-/// An error of the command line with its tips, but without the usage: in a pipe, each line gets one answer.
+/// A command-line error with its tips on one line, without the usage text: in a pipe, each input line gets one answer.
 fn one_line(error: &clap::Error) -> String {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return InvalidCommand("another word must follow; add --help to list them".to_owned()).to_string();
@@ -101,7 +104,8 @@ fn one_line(error: &clap::Error) -> String {
     InvalidCommand(parts.join("; ")).to_string()
 }
 
-/// Ctrl-C reaches this client and the command that it runs. It ends the client only while no command runs.
+/// The handling of Ctrl-C, which reaches both this client and the command that it runs. Ctrl-C ends the client only
+/// while no command runs.
 pub struct Interrupts {
     /// Whether the next SIGINT terminates the client.
     exits_client: Arc<AtomicBool>,
@@ -138,7 +142,7 @@ impl Program {
             options.any(|word| names.contains(&word.split('=').next().unwrap_or_default()))
         };
         let endpoints = Some(global.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty());
-        // A transaction that writes would refuse the mode.
+        // The read mode is not passed to `txn`, because a transaction that writes would refuse it.
         let reads = self.command.reads() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
         let all: [(&[&str], Option<OsString>); 6] = [
             (&["--config"], global.config.clone().map(Into::into)),
@@ -163,7 +167,7 @@ fn outcome(command: &Command, status: ExitStatus) -> Exit {
         0 => Exit::Ok,
         // Ctrl-C is the normal way to end a long-running command. For any other command it is a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
-        // The code may be that of the command under the lock.
+        // The exit code may come from the user's command that ran under the lock.
         _ if matches!(command, Command::Claim(_)) => Exit::Error,
         // As for requests, "key not found" is an answer and not an error.
         code if code == Exit::False as i32 => Exit::Ok,

@@ -83,7 +83,7 @@ fn an_empty_directory_waits_while_the_old_one_is_in_use() {
     let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
     let (config, http) = (cluster.config(), own_address());
     let (config, shown) = (config.display(), data.display());
-    // As on another machine: a waiting member answers probes at these addresses.
+    // The second process gets its own addresses, as on another machine, because a waiting member answers probes there.
     let listen = format!("--listen-client {http}:7200 --http {http}:7300");
     let _second = shell(&format!("{IOS} serve --id 2 --config {config} --data {shown} {listen} 2> {}", log.display()));
     eventually("it waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));

@@ -122,7 +122,7 @@ fn tokens_and_lease_ids_increase_across_repeated_restores() {
         assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
         last = numbers(cluster);
     };
-    // The start counts, not the time at which the directory was prepared.
+    // The first revision depends on when the cluster starts, not on when its directory was restored.
     let mut standby = blank(1);
     assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
     let drill = restored(1, &newer, &[]);
@@ -213,12 +213,12 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     let (_, errors, exit) = ios(&cluster, &["import", text(&file)]);
     assert!(exit == 4 && errors.contains("see `ios restore --help`"), "{errors}");
 
-    // Nothing is made from a damaged file.
+    // A damaged file creates no data directory.
     let new = blank(1);
     fs::write(&damaged, &whole[..end - 1]).unwrap();
     let (_, errors, exit) = restore(&new, 0, &damaged, &[]);
     assert!(exit == 4 && errors.contains("is cut off: its end is missing") && !new.data(0).exists(), "{errors}");
-    // A backup replaces only backups.
+    // A backup may overwrite only another backup.
     let (_, errors, exit) = ios(&cluster, &["backup", text(&cluster.config())]);
     assert!(exit == 2 && errors.contains("exists and is not a backup"), "{errors}");
 }
@@ -280,7 +280,7 @@ fn a_backup_holds_all_acknowledged_writes_whatever_member_dies() {
     cluster.leader();
     cluster.ios(&["put", "last", "1"]);
 
-    // The member that sends the backup dies. It is named in the first line.
+    // The member that sends the backup is killed. The first line of the backup names that member.
     let file = cluster.root.path().join("other.ios");
     let mut command = cluster.command(&["backup", text(&file), "--timeout", "20s"]);
     let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
@@ -457,7 +457,8 @@ fn interrupted_backup_leaves_no_partial_file() {
     assert!(left.len() == 2 && left.contains(&"film.1.part".to_owned()), "{left:?}");
 }
 
-/// Runs the page's commands in their order. Its cluster is restored from the backup that its first part has taken.
+/// Runs the page's commands in their order. The second part restores a cluster from the backup that the first part
+/// takes.
 #[test]
 fn backup_page_commands_work() {
     let old = Cluster::start(3, "");

@@ -200,7 +200,7 @@ fn a_second_process_on_one_directory_and_a_port_in_use_are_refused() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// A limit of zero bytes for the size of files makes every further write fail, as on a broken disk.
+/// A file size limit of zero bytes makes every further write fail, as on a broken disk.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
@@ -235,8 +235,8 @@ fn wiped_member_cannot_rejoin_with_its_old_id() {
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// Fakes a member that names its cluster on two connections and answers no other request. Returns the number of other
-/// requests.
+/// Fakes a member that accepts two connections, and answers only the request for the cluster's members. Returns the
+/// number of other requests.
 fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(members.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterFacts { id: ClusterId(1), members: 3, quorum: 2 });

@@ -80,7 +80,8 @@ fn read_ratio_and_read_mode_match_the_options() {
         let (gets, puts) = (count(&run, "get"), count(&run, "put"));
         assert!((400..600).contains(&gets) && gets + puts == 1000, "{run}");
     }
-    // The member refuses these reads, which shows that it got the mode. Refused reads do not count as throughput.
+    // The member refuses these reads, which shows that the read mode reached it. Refused reads do not count as
+    // throughput.
     let run = measure(&cluster, &[&mixed[..], &["--read", "participant"]].concat());
     let (refused, done) = (run["not_done"].as_u64().unwrap(), run["done"].as_u64().unwrap());
     assert!(refused > 400 && refused + done == 1000 && run["unknown"] == 0, "{run}");
@@ -103,8 +104,8 @@ fn an_open_loop_keeps_its_rate_and_counts_requests_that_never_began() {
     let run = measure(&cluster, &["--seconds", "1", "--clients", "50", "--rate", "200"]);
     let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
     assert_eq!(done + behind, 200, "{run}");
-    // One client cannot make a million requests a second. The result tells how many it did not begin. The latency of a
-    // request that began late includes the delay.
+    // One client cannot make a million requests a second. The result reports how many were never sent. The latency of a
+    // request that was sent late includes the delay.
     let run = measure(&cluster, &["--seconds", "1", "--clients", "1", "--rate", "1000000"]);
     let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
     assert!(behind > 500_000 && done + behind == 1_000_000, "{run}");
@@ -118,7 +119,7 @@ fn unknown_outcomes_are_counted_separately() {
     command.args(["--warm-up", "0s", "--timeout", "300ms"]).stdout(Stdio::piped());
     let child = command.spawn().unwrap();
     eventually("puts are made", || cluster.status(0).is_some_and(|status| status.revision.0 > 100));
-    // Longer than the timeout of the open requests and of the next ones.
+    // The pause outlasts the timeout of the requests in flight, and that of the requests after them.
     cluster.signal(0, Signal::STOP);
     std::thread::sleep(Duration::from_millis(900));
     cluster.signal(0, Signal::CONT);

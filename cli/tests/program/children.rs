@@ -177,7 +177,8 @@ fn a_standby_takes_over_after_its_program_and_its_directory_were_replaced() {
     assert!(directory.join("led").exists());
 }
 
-/// A file that this process has open for writing could be inherited by another test's child, and then cannot be run.
+/// Copies the program with `cp`. If this process opened the copy for writing, another test's child could inherit the
+/// descriptor, and then the copy could not be run.
 fn copy_program(to: &Path) {
     assert_success(&Command::new("cp").arg(IOS).arg(to).output().unwrap());
 }

@@ -12,8 +12,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Of 344 open files, 24 are left for clients: 256 are reserved for members, disk and operators, and 64 for
-/// connections that are refused with a reason.
+/// With a limit of 344 open files, 24 are left for clients: 256 are reserved for members, disk and operators, and 64
+/// for connections that are refused with a reason.
 #[test]
 fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let cluster = Cluster::prepare(1, "");

@@ -40,7 +40,7 @@ fn range(address: SocketAddr) -> Result<RangeResponse, CallError> {
     call(address, "/etcdserverpb.KV/Range", &RangeRequest { key: "a".into(), ..Default::default() })
 }
 
-/// The key `a` must have the value `1`.
+/// Checks that the address serves the native protocol, gRPC and HTTP. The key `a` must have the value `1`.
 fn assert_speaks_all(address: SocketAddr) {
     assert!(ask_status(address, Span::secs(20)).unwrap().leader.is_some());
     assert_eq!(range(address).unwrap().kvs[0].value, "1");
@@ -51,7 +51,7 @@ fn assert_speaks_all(address: SocketAddr) {
     }
 }
 
-/// A cluster of one with the key `a`, and with these further addresses at the ports from 7201 on.
+/// A cluster of one with the key `a`, and with an additional address for each of `keys`, on ports from 7201 on.
 fn start(keys: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare_as(1, |hosts| {
         let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(keys.iter().copied().zip(7201..));

@@ -7,7 +7,7 @@ fn read(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name)).unwrap()
 }
 
-/// The arguments of every call of `ios serve` and `ios init` in a file of `deploy/`, also in its comments.
+/// The arguments of every call of `ios serve` and `ios init` in a file of `deploy/`, including those in comments.
 fn calls(name: &str) -> Vec<Vec<String>> {
     let text = read(name);
     let list = |line: &str| -> Option<Vec<String>> {

@@ -89,7 +89,7 @@ fn doctor_finds_misconfigured_members() {
     assert_eq!(found.len(), 3, "{found:?}");
 }
 
-/// The highest count of unplanned elections among the members, by their metrics.
+/// The highest count of unplanned elections among the members, according to their metrics.
 fn unplanned_elections(cluster: &Cluster) -> u64 {
     let count = |id| {
         let (_, metrics) = get(cluster.http_address(id), "/metrics");
@@ -106,7 +106,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
         let leader = cluster.leader();
         cluster.signal(leader, Signal::TERM);
         assert_eq!(cluster.wait(leader), Some(0));
-        // The check begins before the member does.
+        // The health check starts before the member does.
         cluster.start_member_after(leader, "sleep 0.3");
         cluster.ios(&["health", "--wait"]);
     }
@@ -168,7 +168,7 @@ fn stopped_followers_are_named_as_the_cause_of_slow_requests() {
     cluster.ios(&["put", "a", "0"]);
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     followers.into_iter().for_each(|id| cluster.signal(id, Signal::STOP));
-    // At the leader, because a stopped follower does not forward the request.
+    // The request goes to the leader, because a stopped follower would not forward it.
     let endpoint = cluster.client_address(leader).to_string();
     let mut put = cluster.command(&["put", "a", "1", "--timeout", "15s", "--endpoints", &endpoint]);
     let mut put = put.stdout(Stdio::null()).spawn().unwrap();

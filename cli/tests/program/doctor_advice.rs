@@ -64,7 +64,7 @@ fn doctor_advice_heals_a_hung_member() {
     let mut advised = AdvisedCluster::new();
     let id = (advised.cluster.leader() + 1) % 3;
     advised.cluster.signal(id, Signal::STOP);
-    // The wait for its report leaves time for a commit, so the others are not blamed.
+    // Waiting for the hung member's report still leaves time for a commit, so the others are not reported as unhealthy.
     let health = || advised.cluster.command(&["health", "--timeout", "1s"]).output().unwrap().status.code();
     eventually("only one member is unhealthy", || (0..3).all(|_| health() == Some(8)));
     let finding = advised.finding(id, "it hangs or is overloaded");

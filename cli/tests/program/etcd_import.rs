@@ -23,7 +23,7 @@ fn import_copies_keys_changes_and_leases() {
     let store = Store::new(from.client_addresses(), Duration::from_secs(20)).unwrap();
     for thousand in 0..3 {
         let keys: Vec<Vec<u8>> = (0..1000).map(|key| format!("many/{thousand}/{key:04}").into_bytes()).collect();
-        // A thousand of them do not fit into one reply.
+        // A thousand of these values do not fit into one reply.
         for some in keys.chunks(500) {
             let puts = some.iter().map(|key| Operation::put(key, [b'v'; 2500]));
             store.commit(&puts.fold(Transaction::new(), Transaction::then)).unwrap();

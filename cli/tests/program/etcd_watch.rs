@@ -1,5 +1,5 @@
 //! Clients of etcd that watch and write while members are killed and restarted. They speak JSON, and fail over as the
-//! client libraries do: from the revision after the last event.
+//! client libraries do: they resume from the revision after the last event.
 
 use crate::fixture::{Cluster, eventually};
 use rustix::process::Signal;
@@ -18,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const TEST_TIMEOUT: Duration = Duration::from_secs(100);
 const WRITES_MIN: u64 = 20;
-/// The key and the last value in base64.
+/// The key and the final value that is written, in base64.
 const KEY: &str = "aw==";
 const LAST: &str = "ZW5k";
 
@@ -30,7 +30,7 @@ fn post(address: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::R
     Ok(socket)
 }
 
-/// Writes a value, at one member after the other until it succeeds.
+/// Writes a value, trying the members in turn until one succeeds.
 fn put(members: &[SocketAddr], value: &str) {
     let body = json!({"key": KEY, "value": value}).to_string();
     let succeeds = |address: &SocketAddr| {
@@ -56,7 +56,7 @@ fn number(value: &Value) -> u64 {
 }
 
 impl WatchState {
-    /// Takes a message of the watch. Returns whether it has the last event.
+    /// Processes a message of the watch. Returns whether it contains the final event.
     fn take(&mut self, message: &Value) -> bool {
         let events = message["events"].as_array().map_or(&[][..], Vec::as_slice);
         if events.is_empty() && message["created"].is_null() && message["canceled"].is_null() {
@@ -72,7 +72,7 @@ impl WatchState {
     }
 }
 
-/// Watches the key until its last value. Returns the number of events and of progress notifications.
+/// Watches the key until the final value arrives. Returns the number of events and of progress notifications.
 fn watch(members: &[SocketAddr]) -> (u64, usize) {
     let (mut seen, mut notices, begun) = (WatchState::default(), 0, Instant::now());
     for address in members.iter().cycle() {
@@ -80,7 +80,7 @@ fn watch(members: &[SocketAddr]) -> (u64, usize) {
         let create = json!({"create_request": {"key": KEY, "start_revision": seen.revision + 1}});
         let body = create.to_string() + &json!({"progress_request": {}}).to_string().repeat(20);
         let Ok(socket) = post(*address, "/v3/watch", &body, IDLE_TIMEOUT) else { continue };
-        // Each message is a line. Between them are the lengths of chunks.
+        // Each message is one line. The lines between them are the chunk lengths of HTTP.
         for line in BufReader::new(socket).lines().map_while(Result::ok).filter(|line| line.starts_with('{')) {
             // The last line before a member dies may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };

@@ -152,7 +152,7 @@ fn c1_cross_site_browser_requests_are_refused() {
     let (cluster, address) = single();
     let write = "update C 1";
     for headers in [
-        // DNS rebinding: the page has the same origin, but the host name is not one of the member.
+        // DNS rebinding: the page has the same origin, but the host name does not belong to the member.
         "Host: evil.example\r\nOrigin: http://evil.example\r\n",
         // A form or a simple request from another site, by a browser that sends no Sec-Fetch-Site.
         &format!("Host: {address}\r\nContent-Type: text/plain\r\nOrigin: http://evil.example\r\n"),

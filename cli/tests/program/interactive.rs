@@ -79,7 +79,7 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
     let (reported, stderr, code) = run(b"nonsense\n");
     assert!(reported.starts_with("Invalid command: there is no \"nonsense\"; `help` lists"), "{reported}");
     assert_eq!((stderr.as_str(), code), ("ios: line 1 failed\n", 2));
-    // The next lines run all the same. Empty lines are ignored, and lines may end with CR LF.
+    // Lines after an invalid one still run. Empty lines are ignored, and lines may end with CR LF.
     let (reported, stderr, code) = run(b"update A\n\r\nupdate A 1\r\nget \xff\nget A\nexit\nupdate A 2\n");
     let answers: Vec<&str> = reported.lines().collect();
     assert!(matches!(answers[..], [_, "OK", _, "1"]), "{reported}");
@@ -115,7 +115,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.type_in("lock job -- echo \"the lock is held\"\r");
     terminal.expect("\nthe lock is held\nEnter command: ");
     terminal.type_in("help\r");
-    // Before the next prompt, the terminal itself would take Ctrl-D.
+    // Waits for the next prompt, because before it the terminal driver would consume Ctrl-D.
     terminal.expect("help, exit: this text, the end\n\nEnter command: ");
     terminal.type_in("\u{4}");
     assert_eq!(terminal.child.wait().unwrap().code(), Some(0));
@@ -426,7 +426,7 @@ fn a_command_transfers_the_leadership() {
     cluster.ios(&["put", "k", "v"]);
     assert_eq!(transfer(&["--to", &new.to_string()]), (format!("n{new} leads\n"), Some(0)));
     assert_eq!(cluster.leader(), new);
-    // A single follower is enough: it names the leader.
+    // The endpoint of a single follower is enough, because the follower names the leader.
     let follower = cluster.client_address(old).to_string();
     let reported = transfer(&["--endpoints", &follower, "-o", "json"]);
     assert!(reported.0.starts_with("{\"leader\":") && reported.1 == Some(0), "{reported:?}");

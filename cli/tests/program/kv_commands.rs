@@ -23,7 +23,8 @@ fn run(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     std::thread::scope(|scope| {
-        // From a thread, because the command may end without reading, or wait until its answers are read.
+        // The input is written from a thread, because the command may exit without reading it, or block until its
+        // answers are read.
         scope.spawn(move || _ = stdin.write_all(input));
         child.wait_with_output().unwrap()
     })
@@ -151,7 +152,7 @@ fn paginated_list_is_consistent() {
     fill(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
-    // Both keys always have the same value. Ends with the process.
+    // Both keys always have the same value. The writing thread ends when the client process does.
     let writing = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
     let mut seen = Vec::new();
     while seen.len() < 3 {
@@ -209,7 +210,7 @@ fn the_examples_in_the_help_run() {
     }
     let mut shell = std::process::Command::new("sh");
     let path = std::path::Path::new(crate::fixture::IOS).parent().unwrap().display().to_string();
-    // Only coreutils are certain to be there.
+    // `gzip` and `zcat` are replaced, because only coreutils are certain to be installed.
     shell
         .args(["-c", &script.replace("| gzip", "| cat").replace("zcat ", "cat ")])
         .current_dir(root)

@@ -129,7 +129,8 @@ impl Clients {
     }
 }
 
-/// One client with its part of the history. `kept` lists acknowledged keys that are never written again.
+/// One client with its part of the history. `kept` lists the keys that were written once, with an acknowledgement, and
+/// never again.
 struct Worker {
     number: u64,
     client: Driver,

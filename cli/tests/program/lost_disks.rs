@@ -9,7 +9,7 @@ use iosdb_core::message::Role;
 use iosdb_server::Directory;
 use std::fs;
 
-/// Stops a follower and deletes its data. Returns it and the leader.
+/// Stops a follower and deletes its data. Returns the ids of that follower and of the leader.
 pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     let leader = cluster.leader();
     let lost = (leader + 1) % 3;
@@ -18,7 +18,7 @@ pub fn lose_follower(cluster: &mut Cluster) -> (u8, u8) {
     (lost, leader)
 }
 
-/// The cluster still commits without the member that is neither `lost` nor `leader`, so these two vote.
+/// Checks that `lost` and `leader` both vote: the cluster still commits after the third member is killed.
 pub fn commits_with(cluster: &mut Cluster, lost: u8, leader: u8) {
     cluster.kill(3 - lost - leader);
     cluster.ios(&["put", "a", "2"]);
@@ -48,7 +48,7 @@ fn a_replacement_continues_after_a_restart() {
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    // With the `JOINING` file, the disk would take the vote back after it was replaced itself.
+    // If the `JOINING` file remained, this disk would take the vote back after being replaced itself.
     eventually("it is no longer marked as new", || !Directory::is_joining(&cluster.data(lost)));
 }
 

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-/// A client that counts up one key with compare-and-set. It only knows the addresses that the members have at first.
+/// A client that increments one key with compare-and-set. It is given only the initial addresses of the members.
 pub struct Load {
     stop: Arc<AtomicBool>,
     client: JoinHandle<u64>,
@@ -135,7 +135,7 @@ fn every_member_moves_to_other_ports() {
     load.finish(&cluster);
     idle.put(b"idle", b"after").unwrap();
 
-    // A member that moves without the command is told to run it.
+    // If a member's address changes without `ios member move`, the doctor advises that command.
     let (old, new) = (format!("{}:7201", cluster.addresses[2]), cluster.client_address(2).to_string());
     cluster.kill(2);
     cluster.edit_config(|text| text.replace(&old, &new));

@@ -29,7 +29,7 @@ fn sample(line: &str) -> (&str, &str, f64) {
     (name, labels, value)
 }
 
-/// Metric families by name: the type, and the samples by the rest of their name and their labels.
+/// Metric families by name: each has its type and its samples, which are keyed by name suffix and labels.
 type Families = BTreeMap<String, (String, BTreeMap<String, f64>)>;
 
 /// Checks every line of a page and parses it.
@@ -102,13 +102,13 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
 }
 
-/// A page with every metric. That of HTTP responses appears with the first response.
+/// A page with every metric. The metric of HTTP responses appears only after the first response.
 fn complete_page(address: SocketAddr) -> String {
     get(address, "/livez");
     get(address, "/metrics").1
 }
 
-/// `UPDATE_EXPECT=1` rewrites the table, which ends the manual.
+/// `UPDATE_EXPECT=1` rewrites the table at the end of the manual.
 #[test]
 fn manual_lists_all_metrics() {
     const HEADER: &str = "| metric | type | meaning |\n| --- | --- | --- |\n";

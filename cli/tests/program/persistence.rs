@@ -11,7 +11,7 @@ use iosdb_server::Persistence;
 use iosdb_store::{Operation, encode};
 use std::fs;
 
-/// Writes between two kills: far more than a segment holds.
+/// The number of writes between two kills, which is far more than a segment holds.
 const WRITES: usize = 60;
 
 #[test]

@@ -116,7 +116,7 @@ fn dropped_proclamation_does_not_confuse_the_next() {
 fn slow_stream_gets_every_change_and_ends_with_its_store() {
     async fn test(store: Store) {
         let mut watch = store.watch("big/").await.unwrap();
-        // Three times the credit of a watch, which nobody reads meanwhile.
+        // Writes three times as many bytes as the watch's flow-control credit, while nobody reads the watch.
         let mut written = Vec::new();
         for key in 0..30 {
             written.push(store.put(format!("big/{key}"), vec![b'v'; 100_000]).await.unwrap());

@@ -150,7 +150,7 @@ fn member_warns_about_a_loopback_peer_address() {
     let with_others = |peers: &str| {
         SingleMember::new(|single| {
             let own = format!("[[member]]\nid = 0\npeer = \"localhost:{{}}\"\nclient = \"{}\"\n", single.client);
-            // Outgoing connections take ports from 32768 on, and other tests those from 20000 to 30000.
+            // Outgoing connections take ports from 32768 on, and other tests use ports from 20000 to 30000.
             own.replace("{}", &(10_000 + std::process::id() % 10_000).to_string()) + peers
         })
     };
@@ -216,7 +216,7 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
     assert!(!serve().contains(printed), "the second start finds the cluster");
 }
 
-/// Of 600 open files, 280 are for clients.
+/// With a limit of 600 open files, 280 are left for clients.
 #[test]
 fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     let mut cluster = Cluster::prepare(1, "");

@@ -151,7 +151,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     assert_success(&pipe(&old, &[], puts.as_bytes()));
     old.ios(&["put", "k0007", "leased", "--lease", &lease]);
     old.ios(&["put", "k0009", "leased", "--lease", &lease]);
-    // This one is written with a later request.
+    // This key is imported in a later request than the other keys of its lease.
     old.ios(&["put", "k1500", "leased", "--lease", &lease]);
     let other = old.ios(&["lease", "grant", "70s"]).trim().to_owned();
     old.ios(&["put", "k0010", "leased", "--lease", &other]);
@@ -175,7 +175,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
     // Revisions continue above those of the old cluster.
     let revision = |cluster: &Cluster| cluster.status(0).unwrap().revision;
     assert!(revision(&new) > revision(&old));
-    // Keys of one lease belong to one lease again.
+    // Keys that shared a lease before the export share one after the import.
     let leases = new.ios(&["lease", "ls"]);
     let shown = leases.lines().map(|lease| new.ios(&["lease", "show", lease])).collect::<String>();
     assert!(shown.contains(" of 60s left\nk0007\nk0009\nk1500\n"), "{shown}");

@@ -18,7 +18,8 @@ use std::{
 const OPERATIONS: u32 = 1000;
 /// Number of runs of `ios put` and `ios get`.
 const RUNS: u32 = 20;
-/// Twice in this many runs, the cluster briefly loses its quorum: once a member hangs, and once a member restarts.
+/// Twice in every so many runs, the cluster briefly loses its quorum: once because a member hangs, and once because a
+/// member restarts.
 const DISTURBED: u32 = 10;
 
 /// A cluster of three whose first member is dead, and a cluster of one at the address of that member.
@@ -90,7 +91,7 @@ fn no_client_mixes_two_clusters() {
             assert_success(&command(&ours, &["put", &key, &value], "20s").output().unwrap());
             let other = 1 + (run / DISTURBED % 2) as u8;
             if run % DISTURBED == 1 {
-                // Now only one member of the cluster answers, and the foreign cluster.
+                // Now only the foreign cluster and one member of our cluster answer.
                 ours.signal(other, Signal::STOP);
                 let output = command(&ours, &["get", &key], "300ms").output().unwrap();
                 assert!(!output.status.success() && output.status.code() != Some(3), "{output:?}");
@@ -133,7 +134,7 @@ fn client_reports_a_foreign_cluster() {
     // Restarting the members is enough.
     (1..3).for_each(|id| ours.start_member(id));
     eventually("the cluster is back", || text(&command(&ours, &["get", "whose"], "5s").output().unwrap()) == "ours");
-    // With only its endpoint, a client uses the other cluster.
+    // A client that is given only the foreign cluster's endpoint uses that cluster.
     let only = foreign.client_address(0).to_string();
     let mut get = Command::new(IOS);
     clean(&mut get);

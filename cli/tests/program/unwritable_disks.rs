@@ -19,7 +19,7 @@ fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
         let cluster = Cluster::start(members, "");
         cluster.ios(&["put", "kept", "1"]);
         (0..members).for_each(|id| delete_data(&cluster, id));
-        // If the leader of three steps down now, no other can be elected. So only stale reads are certain.
+        // If the leader of three steps down now, no other can be elected. So only stale reads are certain to succeed.
         let kept = || cluster.ios(&["get", "kept", "--read", "stale"]);
         assert_eq!(kept(), "1\n");
         assert_eq!(cluster.ios(&["ls", "--read", "stale"]).lines().count(), 1);

@@ -20,7 +20,7 @@ struct WatchProcess {
 }
 
 impl WatchProcess {
-    /// Returns once the watch has a revision to begin with.
+    /// Starts the watch, and returns once it has reported its start revision.
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
         let mut command = cluster.command(&["watch"]);
         let mut child = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();

@@ -63,7 +63,7 @@ fn tokens(text: &str) -> Vec<&str> {
     tokens
 }
 
-/// The first names of all paths that begin at the crate's root, in a module that is `depth` levels below it.
+/// The first segment of every path that starts at the crate root, in a module that is `depth` levels below the root.
 fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let prefixes = [vec!["crate", ":", ":"], ["super", ":", ":"].repeat(depth)];
     let mut names = Vec::new();

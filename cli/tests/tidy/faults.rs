@@ -1,4 +1,5 @@
-//! The page of the prototype's faults: every row names tests that exist, and every test named after a fault is on it.
+//! Checks the page of the prototype's faults: every row names tests that exist, and every test named after a fault is
+//! listed.
 
 use crate::tree::Tree;
 
@@ -14,7 +15,7 @@ struct Row<'a> {
     put_back: &'a str,
 }
 
-/// The page and the tree name the same tests.
+/// Checks that the page and the source tree name the same tests.
 pub fn prototype_faults(tree: &Tree) -> Vec<String> {
     let page = tree.files.get(PAGE).map_or("", String::as_str);
     let rows: Vec<Row> = page.lines().filter_map(row).collect();
@@ -53,7 +54,7 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// Whether there is such a file, or in the file such a test.
+/// Whether `test` exists. It is either the path of a file, or `path::name` for a test in that file.
 fn exists(tree: &Tree, test: &str) -> bool {
     match test.split_once("::") {
         Some((path, name)) => tree.files.get(path).is_some_and(|text| text.contains(&format!("#[test]\nfn {name}()"))),

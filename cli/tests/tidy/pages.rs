@@ -8,14 +8,14 @@ const SHORT: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 1
 /// The part of ARCHITECTURE.md that says where to add something.
 const RECIPES: &str = "\n## Recipes";
 
-/// Longer pages are not read to their end.
+/// The entry pages stay within their size limits, because longer pages are not read to the end.
 pub fn short_pages(tree: &Tree) -> Vec<String> {
     let sizes = SHORT.iter().map(|(page, most)| (page, most, tree.files.get(*page).map_or(0, String::len)));
     let long = sizes.filter(|(_, most, size)| size > most);
     long.map(|(page, most, size)| format!("{page}: {size} bytes, more than {most}; move something to docs/")).collect()
 }
 
-/// A page that names a file or folder, or links to a file, names one that exists.
+/// Every file or folder that a page names or links to exists.
 pub fn named_files(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (page, text) in tree.ending(".md") {
@@ -34,7 +34,7 @@ pub fn named_files(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// Each recipe names files, and after a file the items in it that its reader has to find.
+/// Each recipe names files, each followed by the items that the reader has to find in that file.
 pub fn recipes(tree: &Tree) -> Vec<String> {
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
     let Some((_, recipes)) = page.split_once(RECIPES) else {

@@ -164,7 +164,7 @@ pub fn linter_files(tree: &Tree) -> Vec<String> {
     own.map(|path| format!("{path}: one linter file for the workspace, at its root")).collect()
 }
 
-/// Every member takes lints and dependencies from the workspace, and only the core may be published.
+/// Every workspace member takes lints and dependencies from the workspace, and only the core may be published.
 pub fn manifests(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, manifest) in members(tree) {
@@ -255,8 +255,8 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The gate runs the commands of the README. The cluster that runs until it is stopped has a test of its own, and the
-/// comparison with other systems only has to start.
+/// The CI script `.ci/run` runs the commands of the README. `ios dev`, which runs until it is stopped, has a test of
+/// its own, and the comparison with other systems only has to start.
 pub fn gate(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);
@@ -277,7 +277,7 @@ pub fn gate(tree: &Tree) -> Vec<String> {
 /// Packages that are not members of the workspace.
 const OUTSIDE: [&str; 2] = ["bench/", "fuzz/cargo-fuzz/"];
 
-/// Name and manifest of each member.
+/// The name and manifest of each workspace member.
 fn members(tree: &Tree) -> Vec<(String, toml::Table)> {
     let mut members = Vec::new();
     for (path, text) in tree.ending("/Cargo.toml").filter(|(path, _)| !OUTSIDE.iter().any(|out| path.starts_with(out)))

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, fs, path::Path};
 /// Paths relative to the root, with `/`, and the text of each file.
 #[derive(Clone, Default)]
 pub struct Tree {
-    /// Code, pages, manifests, scripts, scenarios and the gate have their text. All other files are empty here.
+    /// Code, pages, manifests, scripts, scenarios and the CI script are stored with their text. All other files are
+    /// stored as empty strings.
     pub files: BTreeMap<String, String>,
 }
 

@@ -1,10 +1,11 @@
-//! Handles answers, timeouts and broken connections: it decides whether an attempt succeeded, failed, or has an unknown
-//! outcome.
+//! Handles answers, timeouts and broken connections, and decides whether an attempt succeeded, failed, or has an
+//! unknown outcome.
 
 use super::{
-    Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown, below,
+    Client, ClientNote, ClientOutput, EndpointId, IgnoredAnswer, Outcome, Turn, WhyNotDone, WhyUnknown,
     links::{Learned, LinkState},
     operations::{Attempt, Inquiry, OperationKind, Phase, SessionRequest, Tag},
+    random_below,
     session::Session,
 };
 use crate::{
@@ -19,18 +20,19 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 /// The source of an answer: the endpoint and its connection.
 pub(super) type Source = (EndpointId, Tag);
 
-/// After this many refusals by an overloaded node, other nodes are asked. It may have lost its leadership without
-/// knowing it.
+/// After this many refusals by an overloaded node, other nodes are asked. The overloaded node may have lost its
+/// leadership without knowing it.
 const OVERLOADED_ATTEMPTS: u32 = 4;
 
 /// The longest retry delay that an overloaded node may request.
 const HINT_MAX: Span = Span::secs(5);
 
-/// Number of refusals for lack of a leader after which the backoff stops doubling, because an election is soon over.
+/// Number of refusals for lack of a leader after which the backoff stops doubling, because an election usually ends
+/// quickly.
 const ELECTION_STEPS: u32 = 3;
 
-/// After this many more, about 400 ms by default, the backoff doubles again. Otherwise many clients would load a
-/// cluster that may have no leader for hours.
+/// After this many further refusals, which take about 400 ms by default, the backoff doubles again. Otherwise many
+/// clients would load a cluster that may have no leader for hours.
 const ELECTION_TRIES: u32 = 12;
 
 impl Client {
@@ -102,9 +104,9 @@ impl Client {
                 }
                 _ => turn.ignore(IgnoredAnswer::Unasked),
             },
-            // The answer to a suggestion only shows that the node is alive.
+            // The answer to a suggestion of a leader only shows that the node is alive.
             ClientResponse::Done { tag } if Tag(tag) == connection && self.has_suggested_on(connection) => {}
-            ClientResponse::Done { tag } if self.is_unwatched((endpoint, connection), Tag(tag)) => {}
+            ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.session_request_done(turn, (endpoint, connection), Tag(tag)),
             ClientResponse::Events { tag, from, next, payload } => {
                 self.events(turn, (endpoint, connection), Tag(tag), (from, next), payload);
@@ -176,14 +178,15 @@ impl Client {
         turn.out.push(ClientOutput::Disconnect { endpoint });
         self.lose_link(turn, endpoint);
         if self.cluster.is_open() {
-            // It has answered, so there is no reason to wait before the next endpoint is asked.
+            // The endpoint has answered, so there is no reason to wait before the next endpoint is asked.
             self.links.connect_not_before(turn.now);
         }
     }
 
-    /// Learns the members' addresses from a node. It may send anything, so number and form are checked.
+    /// Learns the members' addresses from a node. The node is not trusted, so the number and format of the addresses
+    /// are checked.
     fn learn(&mut self, turn: &mut Turn, members: BTreeMap<NodeId, String>) {
-        self.links.list(|node| members.contains_key(&node));
+        self.links.record_listed_members(|node| members.contains_key(&node));
         for (position, (node, address)) in members.into_iter().enumerate() {
             if position >= MEMBERS_MAX || !is_address(&address) {
                 turn.ignore(IgnoredAnswer::BadAddress);
@@ -224,8 +227,8 @@ impl Client {
         self.complete(turn, tag, outcome);
     }
 
-    /// Records a result. If it answers the attempt that is open on this connection, it also gives the endpoint's
-    /// latency.
+    /// Records a result. If it answers the attempt that is open on this connection, the endpoint's latency is sampled
+    /// too.
     fn record_result(&mut self, turn: &Turn, (endpoint, connection): Source, tag: Tag) {
         let took = match self.operations.get_mut(tag).phase() {
             Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection) => {
@@ -233,10 +236,11 @@ impl Client {
             }
             _ => None,
         };
-        self.links.progress(endpoint, took);
+        self.links.record_success(endpoint, took);
     }
 
-    /// A write or session request was answered: the cluster has seen the session since the first attempt was sent.
+    /// Records that a write or session request was answered, so the cluster has seen the session at some time after the
+    /// first attempt was sent.
     fn note_activity(&mut self, tag: Tag) {
         let operation = self.operations.get_mut(tag);
         if let (Some(session), Some(sent), false) = (&mut self.session, operation.first_sent, operation.is_read()) {
@@ -311,8 +315,8 @@ impl Client {
         }
     }
 
-    /// The request itself is invalid, so that no node would accept it, or this node does not serve that kind of read,
-    /// or the store is full. The caller must know.
+    /// Ends an operation without a retry: the request is invalid on every node, or this node does not serve that kind
+    /// of read, or the store is full. The caller must be told.
     fn reject(&mut self, turn: &mut Turn, tag: Tag, refusal: Refusal) {
         let outcome = match self.operations.get_mut(tag).has_lost_attempt() {
             true => Outcome::Unknown { why: WhyUnknown::Refused(refusal) },
@@ -335,7 +339,8 @@ impl Client {
             _ => (operation.failed_attempts(), None),
         };
         let hint = if let Refusal::Overloaded { retry_after } = refusal { Some(retry_after) } else { None };
-        // A node that has measured its queue is making progress, and another node would only redirect back to it.
+        // A node that derived its retry delay from measuring its queue is making progress, and another node would only
+        // redirect back to it.
         let is_measured = hint.is_some_and(|hint| hint > Span::ZERO);
         let stay = hint.is_some() && !operation.attempts.is_multiple_of(OVERLOADED_ATTEMPTS) || is_measured;
         operation.refusal = Some(refusal);
@@ -349,20 +354,20 @@ impl Client {
         let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if let Some(hint) = hint.filter(|_| is_measured) {
-            self.push_back(turn, tag, hint.min(HINT_MAX), wait);
+            self.delay_for_overload(turn, tag, hint.min(HINT_MAX), wait);
         }
     }
 
     /// Delays an operation by an overloaded node's `hint`, a jitter of up to `hint`, and `backoff`. Ends the operation
-    /// if less than that delay would remain for the next attempt.
-    fn push_back(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
+    /// if the time left for the next attempt would be shorter than that delay.
+    fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.hold_back();
             if let OperationKind::Write { sequence, lost: false, .. } = &mut self.operations.get_mut(tag).kind {
                 sequence.take().into_iter().for_each(|sequence| session.finish(sequence));
             }
         }
-        let wait = hint + Span(below(&mut self.rng, hint.0)) + backoff;
+        let wait = hint + Span(random_below(&mut self.rng, hint.0)) + backoff;
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
         if turn.now + wait.times(2) >= self.operations.get_mut(tag).deadline() {
             self.deadline_exceeded(turn, tag);
@@ -396,7 +401,7 @@ impl Client {
             self.lose_attempt(turn, tag);
         }
         if self.links.current() == endpoint {
-            let failures = self.links.fail();
+            let failures = self.links.count_failure();
             let wait = self.backoff(failures);
             self.links.connect_not_before(turn.now + wait);
             self.leave(turn, endpoint, None);
@@ -407,9 +412,9 @@ impl Client {
         }
     }
 
-    /// Ends an attempt whose outcome is unknown. A session request ends with it, and starts anew if it is still needed.
-    /// So an answer always belongs to a known attempt, and shows the earliest time at which the cluster has seen the
-    /// session.
+    /// Ends an attempt whose outcome is unknown. A session request ends with its attempt, and a new one starts if it is
+    /// still needed. So an answer always belongs to a known attempt, and gives a lower bound on when the cluster last
+    /// saw the session.
     fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.lost_session_requests = self.lost_session_requests.saturating_add(1);
@@ -458,7 +463,8 @@ impl Client {
             match operation.phase() {
                 Phase::Open(open) => match open.inquiry {
                     Inquiry::Due(_) => self.inquire(turn, tag, open),
-                    // The connection is not silent, so the inquiry waits behind other data, or was lost.
+                    // Other answers still arrive on the connection, so the inquiry is queued behind other data, or was
+                    // lost.
                     Inquiry::Sent => {
                         let until = turn.now + self.links.timeout(open.endpoint);
                         self.inquire(turn, tag, Attempt { until, ..open });
@@ -473,7 +479,7 @@ impl Client {
         }
     }
 
-    /// Retries a write that was refused for overload, or lets it wait for the budget.
+    /// Retries a write that was refused for overload, or delays it if the retry budget is used up.
     fn retry_in_budget(&mut self, turn: &mut Turn, tag: Tag) {
         let interval = self.options.backoff_max;
         if self.retry_budget.spend(turn.now, interval) {
@@ -481,11 +487,11 @@ impl Client {
                 matches!(self.operations.get_mut(tag).kind, OperationKind::Write { sequence: Some(_), .. });
             self.operations.set_phase(tag, if has_sequence { Phase::Ready } else { Phase::Queued });
         } else {
-            self.push_back(turn, tag, Span(interval.0.div_ceil(2)), Span::ZERO);
+            self.delay_for_overload(turn, tag, Span(interval.0.div_ceil(2)), Span::ZERO);
         }
     }
 
-    /// An attempt timed out on a connection that is not silent.
+    /// Handles an attempt that timed out although other answers still arrive on its connection.
     fn time_out(&mut self, turn: &mut Turn, tag: Tag, endpoint: EndpointId) {
         turn.note(ClientNote::TimedOut { endpoint });
         self.links.grow_timeout(endpoint);
@@ -503,8 +509,8 @@ impl Client {
         }
     }
 
-    /// Closes connections that use the leader's address but lead to another member. A watch could keep one open
-    /// forever.
+    /// Closes connections that use the leader's address but lead to another member. A watch could keep such a
+    /// connection open forever.
     pub(super) fn drop_misleading_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.take_misleading() {
             turn.out.push(ClientOutput::Disconnect { endpoint });
@@ -514,7 +520,7 @@ impl Client {
 
     fn deadline_exceeded(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
-            // Only closing has a deadline. The session expires by itself.
+            // Among session requests, only `Close` has a deadline. If it fails, the session expires by itself.
             self.end_session_request();
             self.session = None;
             return;

@@ -1,24 +1,24 @@
 //! Identifies the client's cluster, once, from the answers of the members at the given endpoints.
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster may listen there.
-//! So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and
-//! no other is sent until the answer names the client's cluster. The first cluster that is confirmed stays the client's
-//! for as long as it exists.
+//! So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is sent
+//! until the answer names the client's cluster. The first cluster that is confirmed remains the client's cluster for
+//! the client's whole lifetime.
 //!
 //! # The rules
 //! A cluster *accounts for* a given endpoint if it answers there, or lists exactly this address for one of its members.
 //! One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an address
 //! that is not listed proves nothing by itself. The rules apply in this order:
-//! 1. A cluster that accounts for every given endpoint is the client's. For most clients the first answer decides.
-//! 2. Otherwise, a cluster that answers at more than half of the given endpoints is the client's, if at least two
+//! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
+//! 2. Otherwise, a cluster that answers at more than half of the given endpoints is chosen, if at least two
 //!    members answer there and they can commit a write. So a member that hangs does not block a client that uses other
 //!    addresses than the cluster lists.
 //! 3. Otherwise every given endpoint is asked first: each answers, fails to connect, or is silent for its timeout.
 //!    Then the cluster that accounts for the most endpoints is chosen, if members that are down can explain the other
 //!    endpoints: there must be no more of these than members that the cluster can lose. A tie decides nothing.
 //!
-//! So a foreign cluster with one member is never taken for the cluster of three endpoints, even if the other two are
-//! down, because it cannot lose its only member. A cluster with a quorum that answers is chosen, whatever addresses its
+//! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
+//! because that cluster cannot lose any member. A cluster is chosen if a quorum of it answers, whatever addresses its
 //! members have.
 
 use crate::{
@@ -40,7 +40,7 @@ const OTHERS_MAX: usize = 64;
 pub struct ClusterChoice {
     /// The client's cluster. Once set, it never changes.
     chosen: Option<ClusterId>,
-    /// An endpoint at which the chosen cluster has answered, until the client has connected to it.
+    /// An endpoint at which the chosen cluster has answered. Kept until the client has connected to it.
     chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
     given: Vec<GivenEndpoint>,
@@ -56,11 +56,11 @@ struct GivenEndpoint {
 
 #[derive(Clone, Debug)]
 enum Response {
-    /// It was not asked yet.
+    /// The endpoint was not asked yet.
     Unasked,
-    /// It could not be reached, or did not answer in time.
+    /// The endpoint could not be reached, or did not answer in time.
     Silent,
-    /// Its cluster is not bootstrapped yet.
+    /// The endpoint's cluster is not bootstrapped yet.
     NotBootstrapped,
     Member {
         node: NodeId,
@@ -73,11 +73,11 @@ enum Response {
 /// The evidence for one cluster.
 struct Evidence {
     cluster: ClusterFacts,
-    /// Number of given endpoints at which it answers.
+    /// Number of given endpoints at which the cluster answers.
     answers: usize,
-    /// The members that answer there.
+    /// The members that answer at those endpoints.
     responders: BTreeSet<NodeId>,
-    /// Number of given endpoints that it accounts for.
+    /// Number of given endpoints that the cluster accounts for.
     accounted: usize,
 }
 
@@ -172,7 +172,7 @@ impl ClusterChoice {
         }
     }
 
-    /// Applies the rules in the module's header.
+    /// Applies the rules in the module documentation.
     fn decide(&self) -> Option<ClusterId> {
         let all = self.given.len();
         let claims = self.claims();

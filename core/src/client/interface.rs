@@ -20,7 +20,7 @@ pub struct EndpointId(pub usize);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct OperationId(pub u64);
 
-/// The driver's number for a watch. It is never sent to a node, and used once.
+/// The driver's number for a watch. It is never sent to a node, and never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct WatchId(pub u64);
 
@@ -69,8 +69,8 @@ pub enum ClientInput {
         /// The request, as the service encodes it.
         payload: Bytes,
         deadline: Time,
-        /// Whether it is a write that keeps something alive, such as the refresh of a lease. It has priority over other
-        /// writes.
+        /// Whether this is a write that keeps something alive, such as the refresh of a lease. Such a write has
+        /// priority over other writes.
         is_urgent: bool,
     },
     /// A requested connection is up.
@@ -79,10 +79,10 @@ pub enum ClientInput {
     Disconnected { endpoint: EndpointId },
     /// An answer arrived on the current connection. Answers left on an earlier connection must be discarded.
     Received { endpoint: EndpointId, response: ClientResponse },
-    /// Bytes of an answer that is not complete have arrived on the current connection, so the node is not silent.
+    /// Part of an answer has arrived on the current connection, so the node is not silent.
     Receiving { endpoint: EndpointId },
     /// Watch keys. [`ClientOutput::Events`] follow until [`ClientInput::Unwatch`] or [`ClientOutput::WatchEnded`],
-    /// without a gap or repetition when connections and members fail.
+    /// without gaps or duplicates even when connections and members fail.
     Watch {
         watch: WatchId,
         /// The keys, as the service encodes them.
@@ -92,7 +92,7 @@ pub enum ClientInput {
     },
     /// The application has consumed this many bytes of a watch's events, so the client may ask for more.
     Consumed { watch: WatchId, bytes: usize },
-    /// End a watch. Nothing more of it is reported.
+    /// End a watch. No further output is produced for it.
     Unwatch { watch: WatchId },
     /// The time named by [`super::Client::deadline`] has come.
     Wake,
@@ -104,7 +104,7 @@ pub enum ClientInput {
     },
 }
 
-/// An action that the client asks its driver to perform, in this order.
+/// An action that the client asks its driver to perform. Actions must be performed in the order given.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClientOutput {
     /// Connect. The result is reported as [`ClientInput::Connected`] or [`ClientInput::Disconnected`].
@@ -113,8 +113,8 @@ pub enum ClientOutput {
     Disconnect { endpoint: EndpointId },
     /// Send a request on the current connection, at most once.
     Send { endpoint: EndpointId, request: ClientRequest },
-    /// Use this address for the endpoint from now on. A new endpoint is the next one after those known so far; a known
-    /// one gets a new address because its member has moved. The address comes from a node. It is short and printable
+    /// Use this address for the endpoint from now on. A new endpoint has the next unused id. A known endpoint gets a
+    /// new address because its member has moved. The address comes from a node. It is short and printable
     /// ([`crate::message::is_address`]), but may not lead to a member.
     Learned { endpoint: EndpointId, address: String },
     /// An operation has ended.
@@ -124,7 +124,7 @@ pub enum ClientOutput {
         watch: WatchId,
         /// The application has every event before this revision.
         next: Revision,
-        /// The events, as the service encodes them. Without any, it only reports progress.
+        /// The events, as the service encodes them. If empty, this output only reports progress.
         payload: Bytes,
     },
     /// A watch has ended, and was not continued at another member.
@@ -138,23 +138,24 @@ pub enum ClientOutput {
 /// The outcome of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was executed exactly once. For a read: it saw one state of the time between submission and answer.
+    /// The operation was executed exactly once. A read saw a state that was current at some time between submission and
+    /// answer.
     Done {
         /// The revision of its change, or of the state that it read.
         revision: Revision,
         /// The service's reply.
         reply: Bytes,
     },
-    /// It was not executed and never will be.
+    /// The operation was not executed and never will be.
     NotDone { why: WhyNotDone },
-    /// The outcome is unknown: it was executed at most once, or still may be.
+    /// The outcome is unknown: the operation may have been executed, or may still be, but at most once.
     Unknown { why: WhyUnknown },
 }
 
 /// The reason why a watch has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEnd {
-    /// No member can serve it: it is invalid, or its next events are compacted.
+    /// No member can serve the watch: it is invalid, or its next events have been compacted.
     Refused(Refusal),
     /// The client was closing.
     Closed,
@@ -179,7 +180,7 @@ pub enum WhyNotDone {
     },
     /// The request itself was refused.
     Refused(Refusal),
-    /// No node accepted it in time.
+    /// No node accepted the request in time.
     Deadline {
         /// The last refusal, if any node answered.
         last: Option<Refusal>,
@@ -241,10 +242,10 @@ pub enum ClientNote {
     /// Further attempts go to another endpoint.
     Moved {
         to: EndpointId,
-        /// Whether a node named it as the leader's endpoint.
+        /// Whether the client follows a redirect to the leader's endpoint.
         redirected: bool,
     },
-    /// An attempt was given up as lost, because no answer came in time.
+    /// An attempt counts as lost, because no answer came in time.
     TimedOut { endpoint: EndpointId },
     /// An operation was sent again.
     Retried {
@@ -256,10 +257,11 @@ pub enum ClientNote {
     Suggested { endpoint: EndpointId },
     /// A session is open.
     Registered { session: SessionId },
-    /// A session is no longer used: it has expired, or had no answer for so long that it might expire under a write.
+    /// The client has stopped using a session. The session has expired, or has gone without an answer for so long that
+    /// it might expire during a write.
     GaveUpSession {
         session: SessionId,
-        /// Whether a node reported that it has expired.
+        /// Whether a node reported that the session has expired.
         expired: bool,
     },
     /// An input was ignored.
@@ -269,24 +271,24 @@ pub enum ClientNote {
 /// The reason why an input was ignored.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum IgnoredAnswer {
-    /// It concerns a connection that is not up, or is up already.
+    /// The input concerns a connection that is not up, or is up already.
     NotConnected,
-    /// It matches no pending request: it is late, repeated, or was never requested.
+    /// The answer matches no pending request: it is late, a duplicate, or unsolicited.
     Unasked,
-    /// It refuses an attempt that was already given up, so it settles nothing.
+    /// The answer refuses an attempt that the client has already abandoned, so it settles nothing.
     EarlierTry,
-    /// The address of a member is invalid, or one too many.
+    /// The address of a member is invalid, or exceeds the limit on the number of addresses.
     BadAddress,
 }
 
-/// The options of a client. [`ClientOptions::check`] tests them.
+/// The options of a client. [`ClientOptions::check`] validates them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientOptions {
     /// How long an attempt, or connecting, may take before the client tries another endpoint, unless the node reports
-    /// progress. For an endpoint that does not answer in time it grows up to eight times this value.
+    /// progress. For an endpoint that does not answer in time, the timeout grows up to eight times this value.
     pub try_timeout: Span,
-    /// The backoff before the second attempt. It doubles with each further one, more slowly while a leader is being
-    /// elected.
+    /// The backoff before the second attempt. It doubles with each further attempt, but more slowly while a leader is
+    /// being elected.
     pub backoff_min: Span,
     /// The longest backoff between two attempts.
     pub backoff_max: Span,
@@ -300,10 +302,11 @@ pub struct ClientOptions {
     /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of
     /// one revision may exceed it.
     pub watch_credit: u32,
-    /// An idle session is kept alive when this percentage of its lifetime has passed without an answer.
+    /// The client sends a keep-alive for an idle session when this percentage of its lifetime has passed without an
+    /// answer.
     pub keep_alive_percent: u8,
-    /// After this many failed attempts of one operation, and after each further such number, an election is suggested
-    /// to the next node. Zero turns the suggestions off.
+    /// Each time an operation has failed this many more attempts, the client suggests an election to the next node.
+    /// Zero turns the suggestions off.
     pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.

@@ -8,7 +8,7 @@ use crate::{
 };
 use alloc::{string::String, vec::Vec};
 
-/// The longest time for an unanswered attempt, as a multiple of `try_timeout`.
+/// The longest timeout of an attempt, as a multiple of `try_timeout`.
 const TIMEOUT_GROWTH_MAX: u64 = 8;
 
 /// Maximum number of learned endpoints, as no cluster has more members.
@@ -16,7 +16,7 @@ const LEARNED_MAX: usize = MEMBERS_MAX;
 
 /// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
 const HOPS_MAX: u32 = 2;
-/// The ring visits the endpoint of a member that seems removed once in this many laps.
+/// The client visits the endpoint of an apparently removed member only once in this many laps of the ring.
 const UNLISTED_EVERY: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
@@ -25,14 +25,14 @@ const UNLISTED_EVERY: u32 = 4;
 /// the position in the ring of endpoints, and after [`HOPS_MAX`] redirects the client continues in the ring. So between
 /// two visits to one endpoint of the ring, it visits all others.
 ///
-/// To the *given* endpoints the client adds *learned* ones, from the addresses of members that nodes report. These may
-/// be wrong, or reachable for members only, so they never replace the given ones:
+/// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
+/// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
 /// - there is at most one learned endpoint for each member, and [`LEARNED_MAX`] in all; a new report replaces the
 ///   member's address;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
 /// - the ring skips a learned endpoint while a given one is known to lead to the same member, and can be connected to;
-/// - the endpoint of a member that is not reported any more has been removed, or the report is outdated. Once a
-///   connection attempt has failed, the ring visits it seldom, and a new member may reuse its entry.
+/// - if a member is no longer reported, it has been removed or the report is outdated. Once a connection attempt to it
+///   has failed, the ring rarely visits its endpoint, and a new member may reuse the entry.
 #[derive(Clone, Debug)]
 pub(super) struct Links {
     /// The given endpoints, then the learned ones.
@@ -57,26 +57,27 @@ pub(super) struct Links {
 struct Link {
     state: LinkState,
     address: String,
-    /// For a learned endpoint, the member that it is reported to be.
+    /// For a learned endpoint, the member that was reported to have this address.
     learned: Option<NodeId>,
-    /// The latest report lacks that member.
+    /// Whether the member in `learned` is missing from the latest report.
     is_unlisted: bool,
-    /// The member that answers there, as reported by itself or by others. It is kept after a disconnect: an address
-    /// seldom changes its member, and a wrong guess costs only one redirect.
+    /// The member that answers at this address, as reported by itself or by others. It is kept after a disconnect: an
+    /// address seldom changes its member, and a wrong guess costs only one redirect.
     node: Option<NodeId>,
-    /// The member that has this address according to the latest report. Another one may have answered there.
+    /// The member that has this address according to the latest report. A different member may have answered there.
     reported: Option<NodeId>,
-    /// The connection leads to another member, although this is the only known address of the leader.
+    /// Whether the connection leads to a member other than the leader, although this is the leader's only known
+    /// address.
     misleads: bool,
-    /// The last connection could not be made, or did not lead to a member of the client's cluster.
+    /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
     connect_failed: bool,
-    /// When the members' addresses were requested, until they arrive.
+    /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// When the first request was sent since the last answer. It does not matter whether any operation still waits: if
-    /// all end at deadlines too short for an answer, the silence still shows that the endpoint is dead.
+    /// When the oldest request since the last answer was sent. This is kept even if no operation still waits: when all
+    /// deadlines are too short for an answer, the silence must still reveal a dead endpoint.
     requested_at: Option<Time>,
-    /// How long an attempt, or connecting, may take here. A distant node may need longer than `try_timeout`. With a
-    /// fixed timeout its answers would be lost with the connection every time.
+    /// How long an attempt, or connecting, may take at this endpoint. A distant node may need longer than
+    /// `try_timeout`. With a fixed timeout its answers would be lost with the connection every time.
     timeout: Span,
 }
 
@@ -238,14 +239,15 @@ impl Links {
         }
     }
 
-    /// Whether the members' addresses were requested there and have not arrived yet.
+    /// Returns whether a request for the members' addresses is pending at `endpoint`, and clears it.
     pub fn take_members_request(&mut self, endpoint: EndpointId) -> bool {
         self.links[endpoint.0].members_requested_at.take().is_some()
     }
 
-    /// Records another request for the members' addresses, if it is due: `endpoint` does not lead, and names a leader
-    /// without a known endpoint. The leader may be new, or the answer was lost. If it names no leader, only a lost
-    /// answer counts. Returns the connection to use.
+    /// Decides whether to ask `endpoint` for the members' addresses again. If so, records the request and returns the
+    /// connection to use. A request is due when `endpoint` names a leader whose address is unknown, because the leader
+    /// may be new or an earlier answer was lost. If it names no leader, a request is due only when the previous one has
+    /// timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
         let reaches = |leader| self.links.iter().any(|link| link.node == Some(leader));
         if leader.is_some_and(reaches) {
@@ -262,7 +264,7 @@ impl Links {
     }
 
     /// Records which members a node has reported.
-    pub fn list(&mut self, is_listed: impl Fn(NodeId) -> bool) {
+    pub fn record_listed_members(&mut self, is_listed: impl Fn(NodeId) -> bool) {
         for link in &mut self.links {
             link.is_unlisted = link.learned.is_some_and(|node| !is_listed(node));
         }
@@ -300,8 +302,8 @@ impl Links {
         Learned::New(EndpointId(self.links.len() - 1))
     }
 
-    /// Counts a failed connection, and returns the number since a node last answered.
-    pub fn fail(&mut self) -> u32 {
+    /// Counts a failed connection, and returns the number of failures since a node last answered.
+    pub fn count_failure(&mut self) -> u32 {
         self.failures = self.failures.saturating_add(1);
         self.failures
     }
@@ -314,15 +316,16 @@ impl Links {
         self.links[endpoint.0].timeout
     }
 
-    /// No answer came in time: the next attempt may take twice as long.
+    /// Doubles the endpoint's timeout, up to the maximum, because no answer came in time.
     pub fn grow_timeout(&mut self, endpoint: EndpointId) {
         let timeout_max = self.try_timeout.times(TIMEOUT_GROWTH_MAX);
         let timeout = &mut self.links[endpoint.0].timeout;
         *timeout = timeout.times(2).min(timeout_max);
     }
 
-    /// Records a success. Redirects to this endpoint were right, and `took` is the time until the answer.
-    pub fn progress(&mut self, endpoint: EndpointId, took: Option<Span>) {
+    /// Records a success, which resets the count of redirects. `took` is the latency of the answer, and adjusts the
+    /// endpoint's timeout.
+    pub fn record_success(&mut self, endpoint: EndpointId, took: Option<Span>) {
         self.hops = 0;
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(took) = took {
@@ -336,7 +339,8 @@ impl Links {
         if self.links.iter().all(|link| link.node != Some(leader))
             && let Some(link) = self.links.iter_mut().find(|link| link.reported == Some(leader))
         {
-            // Another member has answered at its address, but the address may have come back to it.
+            // Another member has answered at the leader's reported address, but the leader may have that address again
+            // by now.
             match link.state {
                 LinkState::Down => link.node = Some(leader),
                 LinkState::Up { .. } => link.misleads = true,
@@ -363,7 +367,7 @@ impl Links {
         let count = self.links.len();
         let mut ring = (1..=count).map(|step| (self.ring.0 + step) % count);
         let next = ring.find(|position| *position != self.current.0 && !self.is_redundant(*position));
-        // With a single endpoint, it is visited again and again.
+        // If there is no other endpoint, stay at the current one.
         let next = next.map_or(self.current, EndpointId);
         self.laps = self.laps.wrapping_add(u32::from(next.0 <= self.ring.0));
         self.ring = next;
@@ -371,7 +375,8 @@ impl Links {
         self.hops = 0;
     }
 
-    /// Whether a learned endpoint is not needed, because its member is gone, or a given one leads to the same member.
+    /// Whether a learned endpoint is not needed, because its member is gone, or a given endpoint leads to the same
+    /// member.
     fn is_redundant(&self, position: usize) -> bool {
         let link = &self.links[position];
         let given = &self.links[..self.given];
@@ -448,7 +453,7 @@ mod tests {
     fn the_endpoint_of_a_removed_member_is_seldom_visited_and_makes_room() {
         let mut links = links(1);
         (0..16).for_each(|node| _ = links.learn(NodeId(node), &format!("b{node}")));
-        links.list(|node| node != NodeId(1));
+        links.record_listed_members(|node| node != NodeId(1));
         assert_eq!(walk(&mut links, 2), [1, 2], "the report may be outdated");
         links.lose(EndpointId(2));
         assert_eq!(walk(&mut links, 4 * 17).iter().filter(|position| **position == 2).count(), 1);
@@ -462,7 +467,7 @@ mod tests {
         (0..4).for_each(|position| links.confirm(EndpointId(position), Tag(1), NodeId(position as u8)));
         let mut requested_at = vec![];
         for _ in 0..3 {
-            // n0 knows no leader, and each next node names n0.
+            // n0 knows no leader, and every other node names n0.
             links.advance();
             requested_at.push(links.current().0);
             links.redirect(NodeId(0));

@@ -2,16 +2,17 @@
 //!
 //! A [`Client`] processes one input at a time and returns the actions to perform, like [`crate::Node`]. It has no
 //! socket and no clock, so the simulator and the real client run the same code. Many operations share one client. All
-//! of them use its *current* endpoint: a redirect or a timeout there moves them all. The address of one member is
-//! enough to start with, because every member is first asked for its id, its cluster, and the addresses of the others.
-//! No other request is sent before it has named the client's cluster. [`ClusterChoice`] decides which cluster that is.
+//! of them use its *current* endpoint: a redirect or a timeout moves all operations to another endpoint. The address of
+//! one member is enough to start with, because every member is first asked for its id, its cluster, and the addresses
+//! of the others. No other request is sent before the member has named the client's cluster. [`ClusterChoice`] decides
+//! which cluster that is.
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
-//! by a refusal which says that it was never queued ([`Refusal::never_queued`]). It is *lost* by anything else that
-//! ends the wait: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost attempt
-//! may still be executed at any later time. So once an operation has lost an attempt, only the result itself can tell
-//! its outcome.
+//! by a refusal which says that the request was never queued ([`Refusal::never_queued`]). It is *lost* by anything else
+//! that ends the wait: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
+//! attempt may still be executed at any later time. So once an operation has lost an attempt, only the result itself
+//! can tell its outcome.
 //!
 //! | event                          | all attempts settled, or none    | an attempt is open    | an attempt was lost      |
 //! | ------------------------------ | -------------------------------- | --------------------- | ------------------------ |
@@ -23,47 +24,50 @@
 //! | the queue is full, or closed   | not done                         | -                     | -                        |
 //!
 //! Any other refusal leads to the next attempt. A read changes nothing, so it is done or not done, never unknown. Any
-//! answer of its cluster with its tag counts, because a tag is used for one read only, and all attempts with that tag
-//! were sent after the read was submitted. An answer that matches no request is ignored and reported as a trace event.
+//! answer from the client's cluster with the read's tag counts, because a tag is used for one read only, and all
+//! attempts with that tag were sent after the read was submitted. An answer that matches no request is ignored and
+//! reported as a trace event.
 //!
-//! After `suggest_election_after` failed attempts of one operation, the next node is sent a suggestion to start an
-//! election, ahead of the request: it may have lost its leader too and not have acted yet. The suggestion is not an
-//! attempt, and nothing waits for its answer. However many operations fail, there is one suggestion at a time, and no
-//! two within `backoff_max`.
+//! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the next node
+//! before it sends the request. That node may have lost contact with the leader too, without having reacted yet. The
+//! suggestion is not an attempt, and nothing waits for its answer. However many operations fail, there is one
+//! suggestion at a time, and no two within `backoff_max`.
 //!
 //! # Overload
-//! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node still works on
-//! it (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write carries its
-//! remaining time, and an overloaded node refuses it with a retry delay. The client waits for that delay plus jitter,
-//! and retries within a [budget](retry_budget). If too little time would be left by then, the operation ends at once,
-//! so that no attempt is open at its deadline. A refused write without a lost attempt gives its sequence number back
-//! like one that is not done, so that it does not hold up the mark while it waits. Lease refreshes have priority over
-//! other writes, and have [reserved sequence numbers](sending).
+//! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
+//! on the request (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write
+//! carries its remaining time, and an overloaded node refuses it with a retry delay. The client waits for that delay
+//! plus jitter, and retries within a [budget](retry_budget). If too little time would be left by then, the operation
+//! ends at once, so that no attempt is open at its deadline. A refused write without a lost attempt releases its
+//! sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write waits.
+//! Lease refreshes have priority over other writes, and have [reserved sequence numbers](sending).
 //!
-//! A quorum read is attempted as such only once. It needs a phase 1 quorum, which may stay out of reach while the
-//! leader still has its phase 2 quorum. So every further attempt is a leader read, which gives the same guarantee.
+//! Only the first attempt of a quorum read is sent as a quorum read. It needs a phase 1 quorum, which may stay out of
+//! reach while the leader still has its phase 2 quorum. So every further attempt is a leader read, which gives the same
+//! guarantee.
 //!
 //! # Why this is safe
 //! - A connection is a stream: it delivers a request at most once, and answers only while it exists. So one refusal
-//!   settles one attempt. An operation has at most one open attempt, and a second one follows on the same connection
-//!   only when the first is settled or lost.
+//!   settles one attempt. An operation has at most one open attempt, and a second attempt follows on the same
+//!   connection only when the first is settled or lost.
 //! - *Not done* is reported only if no attempt is open or lost (H15). Then no copy of the request is queued, logged or
 //!   in transit, and none ever will be.
-//! - A (session, sequence) belongs to one operation for ever, and a new `Client` registers a new session. So the
+//! - A (session, sequence) pair belongs to one operation for ever, and a new `Client` registers a new session. So the
 //!   replicated session table executes each operation at most once, however often it is sent.
-//! - The mark `acked` passes only finished sequence numbers. A *done* operation no longer needs its reply. A *not done*
-//!   one has no attempt left that could arrive. An *unknown* one may have such an attempt. If it arrives before the
-//!   mark passes its number, it is executed once, which agrees with the report. If it arrives later, it is answered
-//!   `Stale` without execution. It is never executed twice: the table drops a reply only when the mark has passed its
-//!   number.
-//! - The mark also bounds the table: a sequence number is used only within `in_flight_max` of it, so a session never
-//!   has more replies than that.
-//! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under one
-//!   is never sent again. A session without any answer for three quarters of its lifetime is given up before it can
-//!   expire under a new write. A session whose registration was given up as lost expires unused.
+//! - The `acked` mark advances only over finished sequence numbers. A *done* operation no longer needs its reply. A
+//!   *not done* operation has no attempt left that could arrive. An *unknown* operation may have such an attempt. If
+//!   the attempt arrives before the mark passes its number, it is executed once, which agrees with the report. If it
+//!   arrives later, it is answered `Stale` without execution. It is never executed twice: the table drops a reply only
+//!   when the mark has passed its number.
+//! - The mark also bounds the table: a sequence number is used only within `in_flight_max` of the mark, so a session
+//!   never has more replies than that.
+//! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under an
+//!   old number is never sent again. A session without any answer for three quarters of its lifetime is abandoned, so
+//!   that it cannot expire during a new write. If the client counts a registration as lost, any session that it created
+//!   expires unused.
 //!
 //! # Not here, on purpose
-//! - No order between operations of one client: a caller that needs one waits for the first operation to complete.
+//! - No order between operations of one client: a caller that needs an order waits for the first operation to complete.
 //! - No retry under a new session after an attempt was lost. Only the caller knows whether that is acceptable.
 //! - No connection to any endpoint but the current one, except to receive answers that are still expected elsewhere.
 
@@ -119,8 +123,8 @@ pub struct Client {
     watches: Watches,
     session: Option<Session>,
     session_request: Option<(Tag, SessionRequest)>,
-    /// Number of consecutive session requests whose attempt was lost. Each one starts anew, so its own count of
-    /// attempts does not show that.
+    /// Number of consecutive session requests whose attempt was lost. Each retry is a new request, so a request's own
+    /// attempt count does not include them.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
     /// Whether the client has refreshed a lease. From then on it reserves some sequence numbers for refreshes.
@@ -163,7 +167,7 @@ impl Turn<'_> {
 
 impl Client {
     /// A client of the cluster with members at these addresses. One address is enough, the client learns the others. It
-    /// never interprets an address. `seed` spreads retries and the choice of the first endpoint.
+    /// never interprets an address. `seed` randomizes retry delays and the choice of the first endpoint.
     ///
     /// # Panics
     /// If there are no addresses, or [`ClientOptions::check`] fails.
@@ -171,7 +175,7 @@ impl Client {
         assert!(!addresses.is_empty(), "a client needs an endpoint to talk to");
         options.check().expect("the caller checks the options");
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let first = EndpointId(below(&mut rng, addresses.len() as u64) as usize);
+        let first = EndpointId(random_below(&mut rng, addresses.len() as u64) as usize);
         Self {
             cluster: ClusterChoice::new(&addresses),
             links: Links::new(addresses, first, options.try_timeout, now),
@@ -232,7 +236,7 @@ impl Client {
         self.cluster.chosen()
     }
 
-    /// Sets the client's cluster, unless it has one already. For several clients that must use the same cluster.
+    /// Sets the client's cluster, unless it has one already. This makes several clients use the same cluster.
     pub fn join(&mut self, cluster: ClusterId) {
         self.cluster.choose(cluster);
     }
@@ -307,8 +311,8 @@ impl Client {
         }
     }
 
-    /// Completes an operation, and finishes its sequence number if it has one. The module's header explains why that is
-    /// safe.
+    /// Completes an operation, and finishes its sequence number if it has one. The module documentation explains why
+    /// that is safe.
     fn complete(&mut self, turn: &mut Turn, tag: Tag, outcome: Outcome) {
         let (operation, sequence) = match self.operations.get_mut(tag).kind {
             OperationKind::Read { operation, .. } => (operation, None),
@@ -322,23 +326,23 @@ impl Client {
         turn.complete(operation, outcome);
     }
 
-    /// A new tag. Requests and connections share one counter, so that an answer to one is never taken for an answer to
-    /// another.
+    /// A new tag. Requests and connections share one counter, so that an answer to one is never mistaken for an answer
+    /// to another.
     fn next_tag(&mut self) -> Tag {
         self.last_tag.0 += 1;
         self.last_tag
     }
 
-    /// Exponential backoff with jitter: it doubles with each attempt up to the maximum. Its second half is random, so
-    /// that clients that failed together do not retry together.
+    /// Exponential backoff with jitter: the delay doubles with each attempt up to the maximum. Up to half of it is
+    /// subtracted at random, so that clients that failed together do not retry together.
     fn backoff(&mut self, attempt: u32) -> Span {
         let doubled = self.options.backoff_min.times(1 << attempt.saturating_sub(1).min(32));
         let whole = doubled.min(self.options.backoff_max).0;
-        Span(whole - below(&mut self.rng, whole / 2 + 1))
+        Span(whole - random_below(&mut self.rng, whole / 2 + 1))
     }
 }
 
-/// A random number in `0..limit`. It is uniform enough to spread clients.
-fn below(rng: &mut ChaCha8Rng, limit: u64) -> u64 {
+/// A random number in `0..limit`. It is uniform enough for jitter.
+fn random_below(rng: &mut ChaCha8Rng, limit: u64) -> u64 {
     ((u128::from(rng.next_u64()) * u128::from(limit)) >> 64) as u64
 }

@@ -10,7 +10,7 @@ use crate::{
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
-/// Identifies an operation, a session request or a connection towards the nodes. Each is used only once by a client.
+/// Identifies an operation, a session request or a connection in messages to the nodes. A client never reuses a tag.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub(super) struct Tag(pub u64);
 
@@ -18,7 +18,8 @@ pub(super) struct Tag(pub u64);
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub kind: OperationKind,
-    /// When the first attempt was sent. An answer proves that the cluster received it after this time, but not when.
+    /// When the first attempt was sent. An answer proves that the cluster received the request after this time, but not
+    /// exactly when.
     pub first_sent: Option<Time>,
     /// Number of attempts sent.
     pub attempts: u32,
@@ -49,13 +50,13 @@ pub(super) enum OperationKind {
         sequence: Option<Sequence>,
         /// Whether the outcome of an attempt is unknown. From then on the write ends as done or unknown.
         lost: bool,
-        /// Whether it only refreshes leases. It then has priority over other writes of this client.
+        /// Whether the write only refreshes leases. It then has priority over other writes of this client.
         is_urgent: bool,
     },
     SessionRequest(SessionRequest),
 }
 
-/// A request of the client itself. There is one at a time.
+/// A request that the client makes on its own to manage its session. There is one at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum SessionRequest {
     Register,
@@ -66,11 +67,11 @@ pub(super) enum SessionRequest {
 /// The progress of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// A write that waits for a session with room.
+    /// A write that waits for a sequence number: there is no session yet, or too many writes are in flight.
     Queued,
-    /// It is sent as soon as the current endpoint is connected.
+    /// The operation is sent as soon as the current endpoint is connected.
     Ready,
-    /// It is sent again, but not before this time.
+    /// The operation is sent again, but not before this time.
     Waiting(Time),
     /// Sent and not answered yet.
     Open(Attempt),
@@ -83,24 +84,24 @@ pub(super) struct Attempt {
     /// Identifies the connection.
     pub connection: Tag,
     pub since: Time,
-    /// When it is given up as lost, unless the node still works on it.
+    /// When the attempt counts as lost, unless the node is still working on it.
     pub until: Time,
     pub inquiry: Inquiry,
 }
 
-/// The state of the query whether a node is still processing an attempt.
+/// The state of the inquiry that asks a node whether it is still processing an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Inquiry {
-    /// It is sent at this time.
+    /// The inquiry will be sent at this time.
     Due(Time),
-    /// It is not answered yet. It travels behind the request, so the request may still be on its way.
+    /// The inquiry is not answered yet. It was sent after the request, so the request may still be in transit.
     Sent,
     /// The node does not know the request as a pending write.
     Denied,
 }
 
 impl Attempt {
-    /// The same attempt, for another `timeout`. The inquiry is sent after half of it.
+    /// The same attempt, extended by `timeout`. The next inquiry is due after half of that time.
     pub fn extended(self, now: Time, timeout: Span) -> Self {
         Self { until: now + timeout, inquiry: Inquiry::Due(now + Span(timeout.0 / 2)), ..self }
     }
@@ -150,8 +151,8 @@ impl Operation {
         self.has_lost_attempt() || self.is_write() && self.is_open()
     }
 
-    /// The keys of the operation in the lists: its phase, its deadline or the end of the phase, whichever is
-    /// earlier, and whether it is an ordinary operation.
+    /// The operation's keys in the lists of `Operations`: its phase, its next timer, and whether it is non-urgent. The
+    /// timer is the deadline or the end of the phase, whichever is earlier.
     fn listing(&self) -> (Phase, Time, bool) {
         let end = match self.phase {
             Phase::Queued | Phase::Ready => Time::NEVER,
@@ -172,7 +173,7 @@ impl Operation {
         }
     }
 
-    /// Number of attempts that failed for other reasons than a node that does not lead.
+    /// Number of attempts that failed for a reason other than the node not being the leader.
     pub fn failed_attempts(&self) -> u32 {
         self.attempts - self.leaderless
     }
@@ -185,7 +186,7 @@ impl Operation {
     }
 }
 
-/// Free slots that the table may have, in addition to one for each outstanding operation.
+/// Number of free slots that the table may have, in addition to one for each outstanding operation.
 const FREE_SLOTS_MAX: usize = 64;
 
 /// All outstanding operations by tag, which is the order of submission.
@@ -195,7 +196,7 @@ const FREE_SLOTS_MAX: usize = 64;
 /// - `timers` contains each operation once, at its deadline or the end of its phase, whichever is earlier.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operations {
-    /// `None` for a completed operation. Closing each gap at once would move all later ones.
+    /// `None` for a completed operation. Removing each entry at once would move all later entries.
     table: VecDeque<(Tag, Option<Operation>)>,
     outstanding: usize,
     ready: Sorted<Tag>,
@@ -261,7 +262,8 @@ impl Operations {
         self.table[position].1.as_mut().expect("only an outstanding operation is changed")
     }
 
-    /// The slot of a tag, if it has one. Most tags belong to operations, so the first guess is usually right.
+    /// The slot of a tag, if it has one. Tags in the table are mostly consecutive, so the offset from the first tag is
+    /// usually the position.
     fn position(&self, tag: Tag) -> Option<usize> {
         let (first, _) = self.table.front()?;
         let guess = usize::try_from(tag.0.checked_sub(first.0)?).ok()?;

@@ -1,7 +1,8 @@
 //! The client's budget for retries of writes that were refused for overload: a token bucket.
 //!
 //! Each success earns one retry, and so does each interval of time. So retries at most double the load that succeeds,
-//! and a cluster that serves nothing gets a trickle. The budget only delays: a write waits for it until its deadline.
+//! and a cluster that serves nothing gets only a few retries. The budget only delays retries: a write waits for a token
+//! until its deadline.
 
 use crate::time::{Span, Time};
 
@@ -10,9 +11,9 @@ const TOKENS_MAX: u64 = 16;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetryBudget {
-    /// Tokens that are missing in the bucket.
+    /// Number of tokens missing from a full bucket.
     spent: u64,
-    /// Time has been credited up to here.
+    /// Tokens for elapsed time have been added up to this time.
     credited: Time,
 }
 

@@ -12,11 +12,11 @@ use crate::{
     time::Time,
 };
 
-/// Sequence numbers in flight that only refreshes of leases may use, in a client that keeps leases.
+/// Number of in-flight sequence numbers reserved for lease refreshes, once the client has refreshed a lease.
 const URGENT_RESERVE: usize = 8;
 
 impl Client {
-    /// Gives up a session that may have expired, and starts the session request that is needed now.
+    /// Abandons a session that may have expired, and starts the session request that is needed now.
     pub(super) fn update_session(&mut self, turn: &mut Turn) {
         if self.should_abandon_session(turn.now) {
             self.give_up_session(turn, false);
@@ -47,7 +47,8 @@ impl Client {
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
-            // A registration that was sent is awaited even if no write needs it now, because the next one will.
+            // Keep waiting for a registration that was sent, even if no write needs it now, because the next write
+            // will.
             let open =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
             let wanted = self.operations.first_queued().is_some() || open && self.stage == CloseStage::Open;
@@ -63,7 +64,7 @@ impl Client {
         }
     }
 
-    /// When to keep the session alive. A write in progress does that too, unless overload holds it back.
+    /// When to send a keep-alive. `None` while writes keep the session alive, unless overload delays them.
     pub(super) fn keep_alive_at(&self, session: &Session) -> Option<Time> {
         let is_quiet = session.is_idle() && self.operations.first_queued().is_none();
         (is_quiet || session.is_held_back()).then(|| session.keep_alive_at(self.options.keep_alive_percent))
@@ -82,7 +83,8 @@ impl Client {
         }
     }
 
-    /// Connects to the current endpoint if any operation waits for it, and gives up a connection that takes too long.
+    /// Connects to the current endpoint if any operation waits for it, and abandons a connection attempt that takes too
+    /// long.
     pub(super) fn update_links(&mut self, turn: &mut Turn) {
         let endpoint = self.links.current();
         if let LinkState::Connecting { until } = self.links.state(endpoint)
@@ -189,7 +191,7 @@ impl Client {
     /// Closes connections on which no answer is expected.
     pub(super) fn drop_unused_links(&mut self, turn: &mut Turn) {
         let current = self.links.current();
-        let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.use_link(endpoint);
+        let is_used = |endpoint| self.operations.open_on(endpoint).next().is_some() || self.watches.uses_link(endpoint);
         while let Some(endpoint) = self.links.find_alive(|endpoint| endpoint != current && !is_used(endpoint)) {
             self.links.set_state(endpoint, LinkState::Down);
             turn.out.push(ClientOutput::Disconnect { endpoint });

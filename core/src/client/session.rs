@@ -19,15 +19,16 @@ pub(super) struct Session {
     ttl: Span,
     /// The cluster has seen the session at this time or later.
     last_active: Time,
-    /// Whether a node has refused or queued one of its writes for overload since it was last idle.
+    /// Whether a node has refused or queued one of its writes for overload since the session was last idle.
     is_held_back: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
 }
 
 impl Session {
-    /// A session requested at `sent` and opened at `now`, which expires after `ttl` without a request. Even if the
-    /// answer took long, the session is used for a while. Otherwise a client with a slow connection could never write.
+    /// Creates a session that was requested at `sent` and opened at `now`, which expires after `ttl` without a request.
+    /// Even if the answer took long, the session is used for a while. Otherwise a client with a slow connection could
+    /// never write.
     pub fn new(id: SessionId, ttl: Span, sent: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
         let last_active = sent.max(now - Span(ttl.0 / 2));
@@ -42,7 +43,7 @@ impl Session {
         self.acked
     }
 
-    /// Whether another sequence number may be assigned: it must be within `in_flight_max` of the mark.
+    /// Whether another sequence number may be assigned: it must be within `in_flight_max` of `acked`.
     pub fn has_room(&self, in_flight_max: usize) -> bool {
         self.in_flight.len() < in_flight_max.min(IN_FLIGHT_LIMIT)
     }
@@ -54,7 +55,7 @@ impl Session {
         Sequence(self.acked.0 + self.in_flight.len() as u64)
     }
 
-    /// Finishes a sequence number, and raises the mark up to the first one that is not finished.
+    /// Finishes a sequence number, and advances `acked` over all consecutive finished numbers.
     pub fn finish(&mut self, sequence: Sequence) {
         let pending_operation = self.position(sequence).and_then(|position| self.in_flight[position].take());
         assert!(pending_operation.is_some(), "a sequence is finished once");
@@ -68,7 +69,7 @@ impl Session {
         self.in_flight[self.position(sequence)?]
     }
 
-    /// The slot of a sequence number above the mark in `in_flight`.
+    /// The position in `in_flight` of a sequence number above `acked`.
     fn position(&self, sequence: Sequence) -> Option<usize> {
         let above = usize::try_from(sequence.0.checked_sub(self.acked.0)?).ok()?;
         above.checked_sub(1).filter(|position| *position < self.in_flight.len())
@@ -90,7 +91,7 @@ impl Session {
     /// later.
     pub fn note_activity(&mut self, sent: Time) {
         self.last_active = self.last_active.max(sent);
-        // A delayed write only proves activity at its send time, and the next write may be delayed as long.
+        // A delayed write only proves activity at its send time, and the next write may be delayed just as long.
         self.is_held_back &= !self.is_idle();
     }
 

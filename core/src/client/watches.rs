@@ -1,12 +1,12 @@
 //! The client's watches: each is one unbroken stream of events, whatever happens to connections and members.
 //!
 //! A watch is opened at the current endpoint, and stays there until that connection or member fails. Then it is opened
-//! again at the current endpoint of that time, from the revision that the last answer named. The application gets
+//! again at whichever endpoint is then current, from the revision that the last answer named. The application gets
 //! whole revisions, so no event is missing and none comes twice. Any member serves watches from its own state, so a
 //! watch does not follow the leader.
 //!
-//! A connection that only has watches would not show that it is dead. So every [`PING_TIMEOUTS`] timeouts the client
-//! asks each member for the progress of one watch.
+//! A dead connection that carries only watches would go unnoticed. So the client regularly asks each member for the
+//! progress of one watch, at an interval of [`PING_TIMEOUTS`] times `try_timeout`.
 
 use super::{
     Client, ClientOutput, CloseStage, EndpointId, IgnoredAnswer, Turn, WatchEnd, WatchId, answers::Source,
@@ -26,30 +26,30 @@ use core::ops::Bound;
 
 /// The interval between progress requests, as a multiple of `try_timeout`.
 pub(super) const PING_TIMEOUTS: u64 = 2;
-/// Maximum bytes of events of one revision. A larger one ends its watch.
+/// Maximum bytes of events of one revision. A larger revision ends the watch.
 const REVISION_MAX: usize = 1 << 30;
 
 #[derive(Clone, Debug)]
 struct Watch {
     payload: Bytes,
-    /// The application has every event before it.
+    /// The application has every event before this revision.
     next: Revision,
     phase: WatchPhase,
     /// Number of refusals since the last answer.
     refused: u32,
     /// Bytes of events that the application has not consumed yet.
     unread: usize,
-    /// Bytes that it has consumed, and the member does not know of yet.
+    /// Bytes that the application has consumed, but that are not yet reported to the member.
     consumed: usize,
-    /// The events of revision `next` so far, if it comes in parts.
+    /// The events of revision `next` received so far, if the revision arrives in parts.
     parts: Vec<u8>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WatchPhase {
-    /// It is opened as soon as the current endpoint is connected.
+    /// The watch is opened as soon as the current endpoint is connected.
     Ready,
-    /// It is opened again, but not before this time.
+    /// The watch is opened again, but not before this time.
     Waiting(Time),
     Open(Tag),
 }
@@ -60,12 +60,12 @@ struct OpenWatch {
     endpoint: EndpointId,
     /// Identifies the connection.
     connection: Tag,
-    /// `None` once the application has ended it.
+    /// `None` once the application has ended the watch.
     watch: Option<WatchId>,
 }
 
 /// - `ready` and `waiting` contain exactly the watches in these phases.
-/// - `opened` has each watch in the phase `Open`, and those that were ended and whose member has not confirmed that.
+/// - `opened` has each watch in the phase `Open`, and each ended watch until its member confirms the `Unwatch`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
@@ -83,7 +83,7 @@ impl Watches {
         !self.ready.is_empty()
     }
 
-    pub fn use_link(&self, endpoint: EndpointId) -> bool {
+    pub fn uses_link(&self, endpoint: EndpointId) -> bool {
         self.opened.values().any(|opened| opened.endpoint == endpoint)
     }
 
@@ -104,7 +104,7 @@ impl Watches {
     fn set_phase(&mut self, id: WatchId, phase: WatchPhase) {
         let watch = self.watches.get_mut(&id).expect("only a watch has a phase");
         let before = core::mem::replace(&mut watch.phase, phase);
-        // The next member sends that revision from its beginning.
+        // Discard a partial revision; the next member sends it again from the beginning.
         watch.parts = Vec::new();
         self.remove_from_lists(id, before);
         match phase {
@@ -128,7 +128,7 @@ impl Watches {
         Some(watch)
     }
 
-    /// A connection is lost: its watches are opened again elsewhere.
+    /// Handles a lost connection: its watches are opened again elsewhere.
     pub fn lose_link(&mut self, endpoint: EndpointId) {
         let lost: Vec<Tag> =
             self.opened.iter().filter(|(_, opened)| opened.endpoint == endpoint).map(|(tag, _)| *tag).collect();
@@ -167,7 +167,7 @@ impl Client {
         }
     }
 
-    /// The application has consumed events. Their credit is returned to the member in large batches.
+    /// Records that the application has consumed events. Their credit is returned to the member in large batches.
     pub(super) fn consumed(&mut self, turn: &mut Turn, id: WatchId, bytes: usize) {
         let Some(watch) = self.watches.watches.get_mut(&id) else { return };
         let bytes = bytes.min(watch.unread);
@@ -242,14 +242,14 @@ impl Client {
     ) {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(opened) = opened else { return turn.ignore(IgnoredAnswer::Unasked) };
-        // Events on the way when the application ended the watch are not wanted any more.
+        // Discard events that were in transit when the application ended the watch.
         let Some(id) = opened.watch else { return };
         let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
         if from < watch.next || next < from {
             return turn.ignore(IgnoredAnswer::Unasked);
         }
         if from > watch.next {
-            // An answer was lost on the way. Connections do not lose any, but a faulty driver or member might.
+            // An answer was lost in transit. Connections do not lose answers, but a faulty driver or member might.
             self.end_at_member(turn, tag);
             return self.watches.set_phase(id, WatchPhase::Ready);
         }
@@ -281,7 +281,7 @@ impl Client {
         self.links.record_request(endpoint, turn.now);
     }
 
-    /// Asks a member to end a watch. Further answers to it do not count.
+    /// Asks a member to end a watch. Further events for the watch are ignored.
     fn end_at_member(&mut self, turn: &mut Turn, tag: Tag) {
         let opened = self.watches.opened.get_mut(&tag).expect("the watch is open");
         opened.watch = None;
@@ -291,7 +291,7 @@ impl Client {
     }
 
     /// Whether this response confirms an `Unwatch`.
-    pub(super) fn is_unwatched(&mut self, source: Source, tag: Tag) -> bool {
+    pub(super) fn confirm_unwatch(&mut self, source: Source, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
         let matches =
             opened.is_some_and(|opened| (opened.endpoint, opened.connection) == source && opened.watch.is_none());
@@ -301,7 +301,7 @@ impl Client {
         matches
     }
 
-    /// Handles the refusal of a watch. Returns false if the tag belongs to none.
+    /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
     pub(super) fn watch_refused(&mut self, turn: &mut Turn, source: Source, tag: Tag, refusal: &Refusal) -> bool {
         let opened = self.watches.opened.get(&tag).filter(|opened| (opened.endpoint, opened.connection) == source);
         let Some(&OpenWatch { endpoint, watch, .. }) = opened else { return false };

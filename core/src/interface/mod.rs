@@ -1,9 +1,9 @@
 //! The interface between a node and its driver: [`Input`]s and [`Output`]s.
 //!
 //! A driver feeds inputs and performs outputs. It may perform them in any order across kinds; only [`Output::Disk`]
-//! operations keep their own order. It may crash between any two, because the core holds back everything that is not
-//! durable yet. All types here can be serialised, so that a live node can record its inputs and the simulator can
-//! replay them.
+//! operations keep their own order. It may crash between any two outputs, because the core holds back everything that
+//! is not durable yet. All types here can be serialised, so that a live node can record its inputs and the simulator
+//! can replay them.
 
 mod disk;
 mod fault;
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 /// An event that the driver reports to the node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Input {
-    /// A message arrived. It may be lost, repeated, reordered or very late.
+    /// A message arrived. Messages may be lost, repeated, reordered or very late.
     Peer {
         /// The sender, as identified by the link's `Hello`.
         from: NodeId,
@@ -33,8 +33,8 @@ pub enum Input {
     Link { peer: NodeId, up: bool },
     /// A client sent a request.
     Client { connection: ConnectionId, request: ClientRequest },
-    /// Backpressure: a client's send buffer is full, so its reads must wait, or it has drained. Needed because a short
-    /// query may have a long result. A driver that never sends this queues every answer itself.
+    /// Backpressure: a client's send buffer is full, so its reads must wait, or the buffer has drained. This input is
+    /// needed because a short query may have a long result. A driver that never sends this queues every answer itself.
     Flow {
         connection: ConnectionId,
         /// Whether the client can take more answers.
@@ -49,17 +49,18 @@ pub enum Input {
     /// Shut down: complete what is in progress, then return [`Output::Stopped`].
     Shutdown,
     /// The disk refuses all writes, or accepts them again. Pending operations are answered once it accepts writes, or
-    /// never. A driver reports this as soon as it notices, for example that the data directory was deleted, because a
-    /// node that writes nothing at the moment would not notice.
+    /// never. A driver reports this as soon as it notices a problem, such as a deleted data directory, because a node
+    /// that writes nothing at the moment would not notice.
     DiskBlocked {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
-    /// Bulk data moves on the link to a peer, and more is in flight. The driver's [`Outbox`](crate::wire::Outbox) says
-    /// when.
+    /// Bulk data moves on the link to a peer, and more is in flight. The driver's [`Outbox`](crate::wire::Outbox) tells
+    /// it when to report this.
     Transferring { peer: NodeId },
-    /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration,
-    /// as long as the node's [origin](crate::Node::origin) is waiting. No other node uses it.
+    /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration, as
+    /// long as the node's [origin](crate::Node::origin) is waiting for the start of a restored cluster. In any other
+    /// state the node does not use it.
     TimeOfDay { unix_ns: u64 },
 }
 

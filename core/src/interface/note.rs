@@ -213,13 +213,14 @@ pub enum Note {
     /// The disk has no space for this file. The node continues without it and retries later.
     DiskFull { file: FileId },
     /// A batch was executed, or reads were confirmed, and the first request had waited for
-    /// [`crate::options::Options::slow_request`] or longer. The three spans follow each other and end now.
+    /// [`crate::options::Options::slow_request`] or longer. The spans `queue`, `sync` and `consensus` are consecutive,
+    /// and the last one ends now.
     Slow {
         /// The index of the batch, or the index that the reads must see.
         index: Index,
         /// Number of requests.
         requests: u32,
-        /// The caller of the first one.
+        /// The caller of the first request.
         caller: Caller,
         /// Time until the batch was proposed, or the heartbeat round for the reads started.
         queue: Span,
@@ -228,13 +229,14 @@ pub enum Note {
         /// Time from then until the batch was committed and executed, or the reads were confirmed.
         consensus: Span,
     },
-    /// A command was refused for overload: the queue was too long for it, or it timed out in the queue.
+    /// A command was refused because of overload: its expected wait in the queue was too long, or it timed out in the
+    /// queue.
     Shed,
     /// An operator asks to transfer the leadership, to change the configuration, or to copy the state.
     Admin { caller: Caller, request: Box<Admin> },
 }
 
-/// The reason why an input was ignored. Metrics count each.
+/// The reason why an input was ignored. Metrics count each reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Ignored {
     /// The node has stopped, has not finished opening, or has not entered the epoch of the message.
@@ -292,9 +294,9 @@ pub enum StepDown {
 pub enum Learned {
     /// It counted the acceptances itself.
     Counted,
-    /// A `Chosen` message of a view not above its own acceptance.
+    /// It received a `Chosen` message whose view is not above the view of its own acceptance.
     Chosen,
-    /// The commit index of the view in which it accepted the batch.
+    /// The commit index of the view in which it accepted the batch has reached the batch.
     CommitIndex,
     /// A committed entry fetched from a peer.
     Fetched,
@@ -302,7 +304,7 @@ pub enum Learned {
     Recovered,
     /// Its own journal.
     Journal,
-    /// An `Accept` one window above the index, in the view in which it accepted the batch.
+    /// It received an `Accept` for an index at least one window higher, in the view in which it accepted the batch.
     Implied,
 }
 

@@ -11,7 +11,7 @@ use super::FORMAT_VERSION;
 use alloc::{vec, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Bytes of a block: the largest write that disks may perform atomically.
+/// Size of a block in bytes: the largest write that disks may perform atomically.
 pub(super) const BLOCK: usize = 4096;
 
 const FRAME: usize = 16;
@@ -22,7 +22,7 @@ pub(super) enum Block<T> {
     Good(T),
     /// Valid, but of another version of the format.
     OtherVersion(u32),
-    /// Damaged, torn, or not such a block.
+    /// Damaged, torn, or lacking the expected magic number.
     Bad,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
     block
 }
 
-/// Decodes a block. It may contain anything.
+/// Decodes a block. The input may be arbitrary bytes.
 pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
     let word = |at: usize| block.get(at..at + 4).map_or(0, |four| u32::from_le_bytes(four.try_into().expect("four")));
     let end = FRAME.saturating_add(word(12) as usize);

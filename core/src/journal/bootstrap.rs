@@ -1,9 +1,9 @@
 //! Formats the disk of an initial member whose cluster begins with the state of a backup.
 //!
 //! Each member of such a cluster starts with the same snapshot. If one of them had another backup, or none, their logs
-//! would begin at different indexes, and they would agree on nothing. So the *origin* of a restored disk, a hash of its
-//! backup, is half of the disk's nonce, and the genesis hash of its identity covers it. Members with different genesis
-//! hashes refuse each other's links, and without links they cannot bootstrap a cluster.
+//! would begin at different indexes, and they would agree on nothing. To prevent that, a hash of the backup (the
+//! *origin*) forms the upper half of the disk's nonce, and is included in the genesis hash. Members with different
+//! genesis hashes refuse each other's links, and without links they cannot bootstrap a cluster.
 
 use super::{Identity, identity, snapshot::Draft};
 use crate::{
@@ -38,8 +38,8 @@ pub struct RestoreFormatter {
 }
 
 impl RestoreFormatter {
-    /// Starts with the operation that creates the snapshot file. `random` distinguishes this disk from all others with
-    /// the same `origin`. The state is the one after `index`.
+    /// Returns the formatter, and the operation that creates the snapshot file. `random` distinguishes this disk from
+    /// all others with the same `origin`. The snapshot holds the state after applying `index`.
     pub fn begin(
         node: NodeId,
         (origin, random): (u64, u64),
@@ -71,7 +71,7 @@ impl RestoreFormatter {
         self.draft.append(data)
     }
 
-    /// The operation that creates the identity. Before it, the directory counts as not formatted.
+    /// The operation that creates the identity. Until it completes, the directory counts as not formatted.
     pub fn finish(self) -> DiskAction {
         identity::create(self.identity, Some(self.draft.seal()))
     }

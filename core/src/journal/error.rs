@@ -18,11 +18,11 @@ pub enum JournalError {
         /// Number of readable slots.
         readable: usize,
     },
-    /// The log holds an acceptance of a later epoch than the identity file names, so that file has lost a write.
+    /// The log holds an acceptance from a later epoch than the one in the identity file, so that file has lost a write.
     IdentityOutdated,
     /// The directory belongs to another node.
     ForeignNode {
-        /// The node that it belongs to.
+        /// The node that the directory belongs to.
         found: NodeId,
         /// The node that tried to open it.
         wanted: NodeId,

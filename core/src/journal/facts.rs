@@ -1,5 +1,5 @@
-//! Parses what a disk write makes durable, from its bytes alone. The simulator uses it to check the journal
-//! independently, and `ios inspect` to show a log.
+//! Derives the facts that a disk write makes durable from the written bytes alone. The simulator uses this to check the
+//! journal independently, and `ios inspect` to show a log.
 
 use super::{
     Identity, SnapshotSeal, identity,
@@ -33,7 +33,7 @@ pub enum Fact {
     },
     /// A lost record that nothing identifies.
     Loss,
-    /// Every loss of earlier incarnations is repaired.
+    /// All records that earlier incarnations had lost are repaired.
     Whole,
     /// The id slot of a record. Fields that the record's kind does not use are zero.
     Slot {
@@ -88,7 +88,7 @@ pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
     }
 }
 
-/// The facts in a whole segment file. Unreadable parts, and content of an earlier segment, are skipped.
+/// Parses the facts in a whole segment file. Skips unreadable parts, and old content in a reused file.
 pub fn contents(bytes: &Bytes) -> Vec<Extent> {
     let segment = segment::number_of(bytes);
     let mut extents = Vec::new();
@@ -118,8 +118,8 @@ fn runs(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
     }
 }
 
-/// Parses consecutive slots and records at the start of `run`, and returns their length in bytes. Those of segments
-/// before `segment` are skipped.
+/// Parses consecutive slots and records at the start of `run`, and returns their length in bytes. Slots and records of
+/// segments older than `segment` are skipped.
 fn records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>) -> usize {
     let mut at = 0;
     while let Some(rest) = run.get(at..) {
@@ -154,8 +154,8 @@ fn record(header: &Header) -> Fact {
     }
 }
 
-/// Follows the operations of one disk as they become durable. Facts of a segment that no identity names yet are held
-/// back, because a crash would undo them.
+/// Follows the operations of one disk as they become durable. Facts in a segment that the identity file does not name
+/// yet are held back, because a crash would undo them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DurabilityTracker {
     newest: u64,
@@ -191,7 +191,7 @@ impl DurabilityTracker {
                 self.held.entry(*segment).or_default().extend(found);
                 Vec::new()
             }
-            // A crash may undo the first half of an update: see the header of `identity`.
+            // A crash may undo the first half of an update: see the module documentation of `identity`.
             DiskAction::Write { file: FileId::Identity, writes } if !identity::ends_update(writes) => Vec::new(),
             DiskAction::Write { file: FileId::Identity, writes } => {
                 let mut found = facts(FileId::Identity, writes);

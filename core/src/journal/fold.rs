@@ -1,15 +1,16 @@
 //! Replays the log: it turns records in writing order into the state of each index.
 //!
-//! * Among acceptances the newer one wins; views never decrease at one index. A committed batch overrides every
+//! * A newer acceptance replaces an older one; views never decrease at one index. A committed batch overrides every
 //!   acceptance and is never replaced.
-//! * A record with a lost payload (*unknown*) hides the older ones, unless one of them is the same batch.
-//! * A commit index record commits the batch that each index up to it has *at that point*. It covers the records before
-//!   it, but only those after the last loss, because the lost record may have replaced an older batch.
-//! * A loss (a record was here, and nothing identifies it) leaves every index uncertain that has no newer record. A
-//!   later [`Record::Whole`] ends that: by then, every index that a record of an earlier
-//!   incarnation could concern was committed, and a commit index record covered it. It does not cover records of its
-//!   own incarnation. Nor does it cover older records that are corrupted later, although these look like the repaired
-//!   ones. That case is detected: an index up to the commit index then has no committed batch, and in that case no loss
+//! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
+//!   batch.
+//! * A commit index record commits the batch that each index up to it has *at that point*. It applies only to records
+//!   between the last loss and itself, because the lost record may have replaced an older batch.
+//! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
+//!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
+//!   could have written was committed, and covered by a commit index record. `Whole` does not apply to records of its
+//!   own incarnation. Nor does it apply to older records that are corrupted later, although these look like repaired
+//!   losses. That case is detected because some index up to the commit index has no committed batch, and then no loss
 //!   counts as repaired.
 
 use super::{
@@ -39,7 +40,8 @@ pub(super) struct Fold {
     losses: Vec<Position>,
     /// Repaired losses. They count again if an index up to the commit index has no committed batch.
     repaired: Vec<Position>,
-    /// The first record that the latest incarnation wrote itself. `None` while that is unknown.
+    /// The position of the first record that the latest incarnation wrote itself, as opposed to copied. `None` while
+    /// that is unknown.
     incarnation: Option<Position>,
     divergence: Option<Index>,
 }
@@ -54,7 +56,8 @@ struct IndexState {
 }
 
 impl Fold {
-    /// Records from `at` on were written by a new incarnation; earlier ones already existed when it started.
+    /// Notes that the records from `at` on were written by a new incarnation; earlier records already existed when it
+    /// started.
     pub(super) fn begin_incarnation(&mut self, at: Position) {
         self.incarnation = Some(at);
     }
@@ -99,7 +102,7 @@ impl Fold {
         } else {
             entry.accept(view, batch);
         }
-        self.decide(index);
+        self.update_undecided(index);
     }
 
     fn committed(&mut self, at: Position, index: Index, batch: Batch) {
@@ -109,7 +112,7 @@ impl Fold {
             Some(digest) if digest != batch.digest() => self.diverged(index),
             _ => entry.commit(batch),
         }
-        self.decide(index);
+        self.update_undecided(index);
     }
 
     fn unknown(&mut self, at: Position, index: Index, unknown: Unknown) {
@@ -131,7 +134,7 @@ impl Fold {
                 }
             },
         }
-        self.decide(index);
+        self.update_undecided(index);
     }
 
     fn commit_index(&mut self, index: Index) {
@@ -147,7 +150,7 @@ impl Fold {
     }
 
     /// Updates whether a commit index record can still commit this index.
-    fn decide(&mut self, index: Index) {
+    fn update_undecided(&mut self, index: Index) {
         if self.entries[&index].committed_digest().is_none() {
             self.undecided.insert(index);
         } else {

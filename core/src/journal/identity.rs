@@ -4,12 +4,12 @@
 //! then does the node act on it. At any moment of a crash, the three slots that were not being written are equal, so
 //! two equal slots remain even if one of them is corrupt. After a complete update, any four may be corrupt (H11).
 //! Opening picks the highest counter on which two equal slots agree. The next update uses a counter above every counter
-//! *seen*, so that a single leftover slot of an interrupted update never finds an equal one later.
+//! *seen*, so that a single leftover slot of an interrupted update can never match a slot of a later update.
 //!
-//! The state found at an opening may not be durable yet. Suppose a process dies while the second half of an update is
-//! in the page cache only. The next update starts by replacing the first half, and then the power fails: that can
-//! restore the state before both updates. Nothing relies on the lost state. The incarnation that wrote it acts on it
-//! only once both halves are durable, and the incarnation that opened with it acts only once an update of its own is.
+//! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
+//! the page cache only. The next update starts by replacing the first half, and then the power fails: that can restore
+//! the state before both updates. Nothing relies on the lost state. The incarnation that wrote it acts on it only once
+//! both halves are durable, and the incarnation that opened with it acts only once its own first update is durable.
 
 use super::{
     Identity, JournalError, SnapshotSeal,
@@ -50,7 +50,7 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// Whether the values are in a range that a node can have written. Counters must be far from overflow.
+    /// Whether the values are in the range that a correct node writes. Counters must be far from overflow.
     fn is_plausible(&self) -> bool {
         let index = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
         let block = self.snapshot.map_or(1, |seal| seal.block);
@@ -103,7 +103,7 @@ pub(super) fn open(
     Ok(file)
 }
 
-/// Reads the file. An unreadable slot counts as blank, as long as another one is readable.
+/// Reads the file. An unreadable slot counts as blank, as long as at least one slot is readable.
 pub(super) fn read(disk: &mut dyn ReadDisk) -> Result<Vec<u8>, DiskError> {
     let whole = disk.read(FileId::Identity, 0, FILE_BYTES as usize);
     let mut error = match whole {
@@ -134,8 +134,8 @@ pub fn is_unfinished(image: &[u8]) -> bool {
     image.iter().all(|byte| *byte == 0) || is_cut && choose(image).is_err()
 }
 
-/// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in one half,
-/// they may also stem from an interrupted update, and none is reported.
+/// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in one half, an
+/// interrupted update could be the cause, so none is reported.
 pub fn damaged_slots(image: &[u8]) -> Vec<usize> {
     let slots: Vec<&[u8]> = image.chunks(BLOCK).collect();
     let alone = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;
@@ -155,7 +155,7 @@ pub(super) fn agreed(writes: &[(u64, Bytes)]) -> Option<Stored> {
     newest_pair(&slots.into_iter().filter_map(good).collect::<Vec<_>>())
 }
 
-/// Decodes slots. Most of them equal the one before, and are only compared.
+/// Decodes slots. A slot that equals the previous one, as most do, is not decoded again.
 fn decoded<'a>(slots: impl Iterator<Item = &'a [u8]>) -> Vec<Block<Stored>> {
     let mut decoded: Vec<Block<Stored>> = Vec::with_capacity(SLOTS);
     let mut before: &[u8] = &[];
@@ -210,7 +210,7 @@ pub(super) struct IdentityFile {
 struct Update {
     op: OpId,
     since: Time,
-    /// Number of changes that are durable once it is complete.
+    /// Number of changes that are durable once this update completes.
     covers: u64,
     slot: Bytes,
     second_half: bool,
@@ -233,7 +233,7 @@ impl IdentityFile {
         self.durable >= change
     }
 
-    /// Whether an update should start: there are new changes, and none is in progress.
+    /// Whether an update should start: there are new changes, and no update is in progress.
     pub(super) fn wants_update(&self) -> bool {
         self.update.is_none() && self.wanted > self.durable
     }

@@ -3,11 +3,12 @@
 use crate::interface::{FileId, ReadDisk};
 use alloc::{vec, vec::Vec};
 
-/// Bytes in one read.
+/// Number of bytes read at a time.
 const PIECE: u64 = 16 << 10;
-/// The smallest range that is tried before it counts as unreadable.
+/// A failed read is split and retried, down to ranges of this many bytes.
 const SECTOR: u64 = 512;
-/// Pieces kept in memory. The id table and the data area are read in parallel, and a record may span two pieces.
+/// Number of pieces kept in memory. The id table and the data area are read in parallel, and a record may span two
+/// pieces.
 const CACHED_PIECES: usize = 3;
 
 /// A file of known length.
@@ -25,7 +26,7 @@ struct Piece {
     bad: Vec<(u64, u64)>,
 }
 
-/// The first position of `magic` at a multiple of eight. Zeros are skipped quickly, because a new file has mostly
+/// The first position of `magic` that is a multiple of eight. Zeros are skipped quickly, because a new file has mostly
 /// zeros.
 fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
@@ -60,8 +61,8 @@ impl<'a> Image<'a> {
         true
     }
 
-    /// The first position from `from` on, at a multiple of eight, with the four bytes of `magic`. Unreadable ranges are
-    /// skipped.
+    /// Finds the first occurrence of `magic` at or after `from` whose offset is a multiple of eight. Unreadable ranges
+    /// are skipped.
     pub(super) fn find(&mut self, magic: [u8; 4], from: u64) -> Option<u64> {
         let mut at = from.next_multiple_of(8);
         while at < self.length {

@@ -1,6 +1,6 @@
 //! The journal: a write-ahead log with group commit that survives crashes and detects damaged disks.
 //!
-//! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on them leaves only when
+//! The replica submits records and promises, and takes a [`Ticket`]. A message that depends on them is sent only when
 //! [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver performs them.
 //!
 //! # Files
@@ -11,38 +11,40 @@
 //! segment N     header, header | slot 0 | slot 1 | slot 2 | ...   | record 0 | record 1     | record 2 | ...
 //!                                \__ id table: one slot a record    \__ data area: headers and payloads
 //! ```
-//! A *round* is one group commit: one write and one sync for all records that arrived during the round before. Each
-//! record also has an *id slot*, a second copy of its header far away from it. Slots are written later, together for
-//! several rounds, as their *seal*, because writing at two offsets slows a disk down. A round also writes the slots
-//! once the oldest has waited for four times the idle time; if no round comes for the idle time, they are written
-//! alone. There is one round at a time, and no round spans two segments. So at any moment
+//! A *round* is one group commit: one write and one sync for all records that arrived during the previous round. Each
+//! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
+//! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
+//! rounds. A round also writes the slots once the oldest slot has waited for four times the idle time (`seal_idle`). If
+//! no round starts within the idle time, the slots are written alone. There is one round at a time, and no round spans
+//! two segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
-//! * every record up to the seal before the last is durable *and sealed*.
+//! * every record up to the second-to-last seal is durable *and sealed*.
 //!
-//! When a segment is full, its last round is sealed, then the identity names the next segment, and only then is that
-//! one used. So every segment in use is named, and all records of older segments are durable and sealed. Each record of
-//! a segment also states how many records the previous segment has.
+//! When a segment is full, its last round is sealed, then the identity names the next segment, and only then is the
+//! next segment used. So the identity always names the segment being written, and all records of older segments are
+//! durable and sealed. Each record of a segment also states how many records the previous segment has.
 //!
-//! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. So a segment file
-//! that a snapshot has made obsolete, durably recorded in the identity, becomes the next segment: it gets a new name
-//! and header, and keeps its old content. That content cannot be mistaken for new records. Each slot and each record
-//! names its segment, segment numbers are never reused, and a record with an older number reads as never written. If a
-//! crash comes between renaming and writing the header, the file is one that no identity names yet, or one that is
-//! obsolete.
+//! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. So once the
+//! identity durably records that a snapshot has made a segment obsolete, the segment's file is reused for the next
+//! segment. The file gets a new name and header, and keeps its old content. That content cannot be mistaken for new
+//! records. Each slot and each record names its segment, segment numbers are never reused, and a record with an older
+//! number reads as never written. If a crash comes between renaming and writing the header, the file is either not yet
+//! named by the identity, or obsolete.
 //!
 //! # Torn or corrupt
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
 //! node died, and was never acknowledged. A corrupt record was durable, and may have been acknowledged. Dropping a
 //! corrupt record breaks a promise; keeping a torn one as "something unknown was here" can block the cluster.
-//! [`recovery`] decides by one table, from the record, its slot, and any trace of an event that only happens after the
-//! record is durable. A corrupt record is reported as *unknown* if its header or slot still has index, view and digest.
-//! Otherwise it is reported as a *loss*, which leaves every index in doubt that has no newer record ([`fold`]).
+//! [`recovery`] decides with one table. Its inputs are the record, its slot, and any evidence of a write that happens
+//! only after the record is durable. A corrupt record is reported as *unknown* if its header or slot still has index,
+//! view and digest. Otherwise it is reported as a *loss*, which makes every index without a newer record uncertain
+//! ([`fold`]).
 //!
 //! # Opening
-//! Opening only reads. Then, before the first message leaves:
+//! Opening only reads. Then, before the first message is sent:
 //! 1. a fresh segment is created;
-//! 2. everything recovered from the *last seal* on, including what it sealed, is copied into it with slots, and synced;
+//! 2. the records of the *last seal*, and all later records, are copied into the fresh segment with slots, and synced;
 //!    unknown records and losses are copied as such;
 //! 3. the identity is updated with the new incarnation and the new segment.
 //!
@@ -52,52 +54,53 @@
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
 //! them as if they were durable. If the power fails later, they are gone, although they were acknowledged. Here,
 //! everything that an incarnation relies on is either before the cut or in the fresh segment. The fresh segment was
-//! synced by this incarnation. Before the cut, there is a slot of a later seal. A seal is written only after all
-//! earlier rounds, and the seals among them, are synced. The slot itself may be in the page cache only, but it was
-//! written by a process that had seen those syncs complete. A *failed* sync leaves pages that are readable and not on
-//! the disk. They belong to the last round or the last seal, and are copied as well. If slots are corrupt, the last
-//! seal seems older than it is, and more is copied than necessary.
+//! synced by this incarnation. For the records before the cut, a slot of a later seal exists. A seal is written only
+//! after all earlier rounds, and the seals among them, are synced. The slot itself may be in the page cache only, but
+//! it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that are readable but
+//! not on the disk. They belong to the last round or the last seal, and are copied as well. If slots are corrupt, the
+//! last seal seems older than it is, and more is copied than necessary.
 //!
-//! *The second opening.* A record judged torn must not look corrupt later, when a newer segment exists that could serve
-//! as a trace. It does not, because it lies after the cut, where nothing is read again. A corrupt record must not look
-//! torn later, when its trace is corrupt too. Before the cut, every record counts as durable. So does every copy,
-//! because the identity named its segment only after the copy was synced. Records judged unknown or lost after the cut
-//! were copied as such. So the verdicts of an incarnation that has sent messages are final. An incarnation that died
-//! before the identity named its segment has sent none, and the next one may judge anew.
+//! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
+//! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
+//! read again. Nor may a corrupt record look torn later, when the evidence of its durability is corrupt too. This
+//! cannot happen either: every record before the cut counts as durable. So does every copy, because the identity named
+//! its segment only after the copy was synced. Records judged unknown or lost after the cut were copied as such. So the
+//! verdicts of an incarnation that has sent messages are final. An incarnation that died before the identity named its
+//! segment has sent no message, so the next incarnation may judge differently.
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
 //! - An old copy of the whole directory.
 //! - Slots and data of the newest records disappearing together, so that zeros or an older segment's content remain.
-//! - With [`Seal::Lazy`]: corruption of a record younger than five times the idle time and three syncs, and of all
-//!   records written after it, together with a crash.
+//! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
+//!   younger than five times the idle time plus three syncs.
 //!
 //! # Snapshots
 //! A [`snapshot`] replaces every record up to its index, once the identity names it. The log then starts with the
-//! oldest segment that has a record above that index. A corrupt snapshot loses everything up to its index, but none of
-//! that can be mistaken for absent: all of it was committed, and the identity still names the index.
+//! oldest segment that has a record above that index. A corrupt snapshot loses everything up to its index, but those
+//! indexes cannot be mistaken for empty: all of them were committed, and the identity still names the index.
 //!
 //! # A full disk
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
 //! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So a full disk
 //! fails only the creation of the *next* segment or of a snapshot, and nothing relies on either yet. The node
-//! continues: the snapshot is given up, and the segment is retried every [`DISK_FULL_RETRY_INTERVAL`]. When the current
-//! segment is full too, records wait. [`Journal::waiting_since`] then reports for how long, and the replica leaves
-//! leadership to others. One obsolete segment file is always kept, because it can become the next segment without new
-//! space. A node that starts on a full disk retries its first segment in the same way, and has acknowledged nothing
-//! until then.
+//! continues: the snapshot is abandoned, and the segment is retried every [`DISK_FULL_RETRY_INTERVAL`]. When the
+//! current segment is full too, records wait. [`Journal::waiting_since`] then reports since when, and the replica
+//! leaves leadership to others. One obsolete segment file is always kept, because it can become the next segment
+//! without new space. A node that starts on a full disk retries its first segment in the same way, and has acknowledged
+//! nothing until then.
 //!
 //! # A blocked disk
 //! A driver may find that nothing can be written at all: the data directory was deleted or unmounted, or its file
-//! system is read-only. It reports that ([`Journal::set_blocked`]), and no operation completes until it is over, if
-//! ever. So nothing becomes durable meanwhile, and nothing is acknowledged as durable. Everything acknowledged before
-//! stays true while this process lives, because it is in memory too. When the process ends, the disk is as it was after
-//! the last completed operation, which is an ordinary crash; or it is lost with the directory, and then never votes
-//! again (H12).
+//! system is read-only. The driver reports that ([`Journal::set_blocked`]), and no operation completes until the disk
+//! is writable again, which may never happen. So nothing becomes durable meanwhile, and nothing is acknowledged as
+//! durable. Everything acknowledged before stays true while this process lives, because it is in memory too. When the
+//! process ends, the disk is as it was after the last completed operation, which is an ordinary crash; or its content
+//! is lost with the directory, and then the member never votes again (H12).
 //!
 //! # Not here, on purpose
-//! Reads after the opening, except for snapshots that peers ask for; retries of a failed write, which stops the node;
-//! any knowledge of quorums.
+//! The journal does not read after opening, except for snapshots that peers ask for. It does not retry a failed write;
+//! that stops the node. It knows nothing of quorums.
 
 mod block;
 mod error;
@@ -154,7 +157,7 @@ const TIME_PER_KIB: Span = Span::millis(20);
 /// Version of every file format in this module.
 const FORMAT_VERSION: u32 = 8;
 
-/// A point in the journal that covers everything appended before.
+/// A position in the journal. Once the ticket is durable, so is everything appended before it was taken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket {
     records: u64,
@@ -172,10 +175,10 @@ pub struct Identity {
     pub incarnation: Incarnation,
     /// The highest view promised. Nothing of a lower view is accepted.
     pub promised: View,
-    /// Hash of the configuration for which the directory was formatted, and of the backup from which it was restored,
-    /// if it was.
+    /// Hash of the configuration for which the directory was formatted. For a restored directory, the hash also covers
+    /// the backup.
     pub genesis: u64,
-    /// The cluster's id and the disk nonces of its initial members, in their order. Set when the cluster is
+    /// The cluster's id and the disk nonces of its initial members, in member order. Set when the cluster is
     /// bootstrapped.
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// The epoch in which this disk votes, which is that of `promised`. `None` in the first epoch.
@@ -183,7 +186,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Whether the disk was formatted for the first configuration with this hash.
+    /// Whether the disk was formatted for an initial configuration that has this hash.
     pub fn has_genesis(&self, hash: u64) -> bool {
         self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
     }
@@ -196,7 +199,7 @@ pub struct Entered {
     pub first: Index,
     /// The configuration of the epoch.
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in their order. Empty while the initial disks still vote.
+    /// The disk that votes for each member, in member order. Empty while the initial disks still vote.
     pub disks: Vec<DiskNonce>,
     /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
@@ -217,8 +220,8 @@ pub struct Recovered {
     pub commit_index: Index,
     /// Whether records were lost that cannot be identified.
     pub loss: bool,
-    /// An index with two different committed batches, of which `entries` has the first. Never happens on a correct
-    /// node.
+    /// An index with two different committed batches, if any; `entries` has the first batch. This never happens on a
+    /// correct node.
     pub divergence: Option<Index>,
 }
 
@@ -226,7 +229,7 @@ pub struct Recovered {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecoveredEntry {
     pub index: Index,
-    /// The newest readable acceptance, or the committed batch; then the view has no meaning.
+    /// The newest readable acceptance, or the committed batch. For a committed batch the view has no meaning.
     pub accepted: Option<(View, Batch)>,
     /// Whether the batch in `accepted` is known to be committed.
     pub committed: bool,
@@ -238,7 +241,7 @@ pub struct RecoveredEntry {
 
 /// The disk operations that format a data directory of a new cluster. `nonce` must be random.
 pub fn format(node: NodeId, nonce: DiskNonce, configuration: &Configuration) -> Vec<DiskAction> {
-    blank(node, nonce, configuration.genesis_hash(), None)
+    format_actions(node, nonce, configuration.genesis_hash(), None)
 }
 
 /// Like [`format`], for a disk that joins a running cluster. It votes once a change of the configuration names it.
@@ -252,10 +255,10 @@ pub fn format_to_join(
     let is_plain = genesis == configuration.genesis_hash();
     let nonce = if is_plain { DiskNonce(random) } else { bootstrap::join(*disks.first()?, random) };
     let fits = is_plain || bootstrap::is_restored(genesis, configuration.genesis_hash(), nonce);
-    fits.then(|| blank(node, nonce, genesis, Some((cluster, disks))))
+    fits.then(|| format_actions(node, nonce, genesis, Some((cluster, disks))))
 }
 
-fn blank(
+fn format_actions(
     node: NodeId,
     nonce: DiskNonce,
     genesis: u64,
@@ -269,7 +272,7 @@ fn blank(
 /// The state of a disk that has no space left.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct DiskFull {
-    /// When the disk was first found full, with nothing created since.
+    /// When the disk was first found full. No file has been created since.
     since: Time,
     /// When to retry; `None` while a retry is in progress.
     retry_at: Option<Time>,
@@ -284,13 +287,13 @@ pub struct Journal {
     /// Number of the last disk operation in this incarnation.
     ops: u64,
 
-    /// For the fresh segment: its first records, the position in the old segment from which it takes over, and the
-    /// number of records in the segment before that.
+    /// Inputs for the fresh segment: the recovered records to copy into it, the position in the old segment from which
+    /// it takes over, and the number of records in the old segment's predecessor.
     copies: Vec<StoredRecord>,
     cut: u32,
     before: Option<u32>,
 
-    /// The current segment, the one being created, and the next one, ready for use.
+    /// The current segment, the one being created, and the next one once it is ready for use.
     segment: Option<Segment>,
     creation: Option<Creation>,
     prepared: Option<Segment>,
@@ -299,7 +302,7 @@ pub struct Journal {
     /// Whether the driver has reported that nothing can be written.
     blocked: bool,
 
-    /// Records that are in no round yet. Callers bound them by checking [`Journal::is_behind`].
+    /// Records that wait for a round. Callers limit their total size by checking [`Journal::is_behind`].
     staged: Vec<StoredRecord>,
     staged_bytes: usize,
     round: Option<Round>,
@@ -310,10 +313,11 @@ pub struct Journal {
     unsealed_since: Time,
     /// Since when slots or commit index records have waited without a round.
     lazy_since: Option<Time>,
-    /// The identity change that has to be durable before any further record.
+    /// The identity change that has to be durable before any further record is written.
     mark: Option<u64>,
 
-    /// Numbers of the last record: appended; needing a sync soon; in a round; durable; sealed.
+    /// The number of the last record that was appended, needs a sync soon, has entered a round, is durable, and is
+    /// sealed, respectively.
     appended: u64,
     urgent: u64,
     rounds_begun: u64,
@@ -322,7 +326,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Reads a data directory. Nothing is written, and no message may leave before [`Journal::ready`].
+    /// Reads a data directory. Nothing is written, and no message may be sent before [`Journal::ready`].
     pub fn open(
         node: NodeId,
         genesis: u64,
@@ -348,8 +352,8 @@ impl Journal {
         let (oldest, newest) = (identity.stored.oldest, identity.stored.newest);
         let tail = recovery::read_log(disk, &files, nonce, (oldest, newest), &mut fold)?;
         let opened = &mut identity.stored.identity;
-        // A record may name a later epoch than the identity, if a crash came while that was being entered. Nothing was
-        // promised there yet.
+        // A record may name a later epoch than the identity, if the node crashed while entering that epoch. Nothing was
+        // promised in that epoch yet.
         if tail.promised.epoch() == opened.promised.epoch() {
             opened.promised = opened.promised.max(tail.promised);
         }
@@ -416,7 +420,7 @@ impl Journal {
         if self.is_volatile() {
             return true;
         }
-        // The first update of the identity names the fresh segment, and starts only when that is complete.
+        // The first update of the identity names the fresh segment, and starts only when that segment is complete.
         self.identity.is_durable(1)
     }
 
@@ -425,8 +429,8 @@ impl Journal {
         &self.identity.stored.identity
     }
 
-    /// Raises the promised view. It binds the caller at once, and is durable once a ticket taken after this call is
-    /// covered.
+    /// Raises the promised view. The caller must honor the promise at once. It is durable once a ticket taken after
+    /// this call is covered.
     pub fn promise(&mut self, view: View) {
         let promised = &mut self.identity.stored.identity.promised;
         if view > *promised {
@@ -435,7 +439,8 @@ impl Journal {
         }
     }
 
-    /// Enters the epoch of `view`, and promises that view. It binds and becomes durable like [`Journal::promise`].
+    /// Enters the epoch of `view`, and promises that view. The promise takes effect and becomes durable as in
+    /// [`Journal::promise`].
     pub fn enter(&mut self, view: View, entered: Entered) {
         assert!(view.epoch() > self.identity().promised.epoch(), "an epoch is entered once");
         self.identity.stored.identity.entered = Some(Box::new(entered));
@@ -456,12 +461,13 @@ impl Journal {
         self.identity.stored.level
     }
 
-    /// Whether records wait for the mark.
+    /// Whether records must wait until the level set by `mark` is durable.
     fn awaits_mark(&self) -> bool {
         self.mark.is_some_and(|change| !self.identity.is_durable(change))
     }
 
-    /// Marks this disk as retired: it never opens again. For a node that runs on an old copy of its disk.
+    /// Marks this disk as retired: it never opens again. Called when the node turns out to run on an old copy of its
+    /// disk.
     pub fn retire(&mut self) -> Ticket {
         self.identity.stored.identity.incarnation = Incarnation::LAST;
         Ticket { records: 0, identity: self.identity.changed() }
@@ -499,13 +505,13 @@ impl Journal {
         self.staged.push(item);
     }
 
-    /// Appends a commit index that something waits for: a ticket taken after this call covers it.
+    /// Appends a commit index that the caller needs to be durable: a ticket taken after this call covers it.
     pub fn append_commit_index(&mut self, index: Index) {
         self.append(Record::CommitIndex { index });
         self.urgent = self.appended;
     }
 
-    /// Like [`Journal::append`], but builds the record only if the journal keeps any.
+    /// Like [`Journal::append`], but builds the record only if the journal is persistent.
     pub fn append_with(&mut self, record: impl FnOnce() -> Record) {
         if !self.is_volatile() {
             self.append(record());
@@ -536,7 +542,7 @@ impl Journal {
         if self.wants_round() {
             self.begin_round(now, out);
         }
-        if self.is_lazy() && self.lazy_since.is_none() {
+        if self.has_deferred_writes() && self.lazy_since.is_none() {
             self.lazy_since = Some(now);
         }
     }
@@ -546,10 +552,10 @@ impl Journal {
         self.stage == WriterStage::Closed && !self.is_volatile()
             || self.may_write_identity() && self.identity.wants_update()
             || self.wants_round()
-            || self.is_lazy() && self.lazy_since.is_none()
+            || self.has_deferred_writes() && self.lazy_since.is_none()
     }
 
-    /// From now on writes slots without delay, because the node is shutting down. With its slot, a record that is
+    /// Writes slots without delay from now on, because the node is shutting down. With its slot, a record that is
     /// damaged later can be identified.
     pub fn seal_eagerly(&mut self) {
         self.options.seal = Seal::Eager;
@@ -564,7 +570,7 @@ impl Journal {
     /// segment, the second half of an identity update. Records that have arrived meanwhile wait for [`Journal::flush`].
     /// Returns whether `op` belongs to the journal, or the fault that must stop the node.
     pub fn complete(&mut self, now: Time, op: OpId, result: DiskResult, out: &mut Vec<Output>) -> Result<bool, Fault> {
-        let Some(file) = self.awaited(op) else { return Ok(false) };
+        let Some(file) = self.file_of_op(op) else { return Ok(false) };
         if self.snapshots.complete_read(op, &result) {
             return Ok(true);
         }
@@ -599,7 +605,7 @@ impl Journal {
             self.snapshots.to_remove.extend(successor.old.map(FileId::Segment));
             return true;
         }
-        self.snapshots.lose_draft(op)
+        self.snapshots.handle_disk_full(op)
     }
 
     /// When to call [`Journal::wake`]: to write slots and commit index records after the idle time, or to retry on a
@@ -622,7 +628,7 @@ impl Journal {
     }
 
     fn seal_due(&self) -> Option<Time> {
-        self.lazy_since.filter(|_| self.is_lazy()).map(|since| since + self.options.seal_idle)
+        self.lazy_since.filter(|_| self.has_deferred_writes()).map(|since| since + self.options.seal_idle)
     }
 
     /// Whether files may be created: the disk is not known to be full, or it is time for a retry.
@@ -645,7 +651,7 @@ impl Journal {
         self.full.map(|full| full.since)
     }
 
-    /// Since when the oldest disk operation that something waits for has been in progress.
+    /// The start time of the oldest unfinished disk operation that the node is waiting for.
     pub fn waiting_since(&self) -> Option<Time> {
         // Retries on a full disk do not count as progress.
         let creating_since = self.full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
@@ -658,8 +664,8 @@ impl Journal {
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
     }
 
-    /// The time that a slow but working disk may need for the bytes of the current group commit, and for a block of a
-    /// snapshot before them.
+    /// The time that a slow but working disk may need to write the current group commit, plus one snapshot block that
+    /// may be queued ahead of it.
     pub fn transfer_time(&self) -> Span {
         let block = self.snapshots.draft.as_ref().map_or(0, |draft| draft.seal().block);
         TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
@@ -683,18 +689,18 @@ impl Journal {
     }
 
     /// Whether slots or commit index records wait, and no round is in progress that would write them.
-    fn is_lazy(&self) -> bool {
+    fn has_deferred_writes(&self) -> bool {
         let waits = !(self.unsealed.is_empty() && self.staged.is_empty());
         waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()
     }
 
     /// The file of an operation in progress.
-    fn awaited(&self, op: OpId) -> Option<FileId> {
+    fn file_of_op(&self, op: OpId) -> Option<FileId> {
         if self.identity.awaits(op) {
             return Some(FileId::Identity);
         }
         let creation = self.creation.as_ref().filter(|creation| creation.op == op);
         let round = self.round.as_ref().filter(|round| round.op == op);
-        creation.map(Creation::file).or_else(|| round.map(Round::file)).or_else(|| self.snapshots.awaited(op))
+        creation.map(Creation::file).or_else(|| round.map(Round::file)).or_else(|| self.snapshots.file_of_op(op))
     }
 }

@@ -13,7 +13,7 @@ pub struct JournalOptions {
     /// When an acceptance may be acknowledged.
     pub seal: Seal,
     /// How long id slots wait for another group commit before they are written alone. While group commits continue, one
-    /// of them writes the slots after four times this time.
+    /// of them writes the slots after four times this duration.
     pub seal_idle: Span,
     /// Whether anything is written to disk.
     pub persistence: Persistence,
@@ -22,7 +22,7 @@ pub struct JournalOptions {
 /// Whether the journal writes to disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Persistence {
-    /// Everything is durable before any message depends on it.
+    /// Everything is durable before a message that depends on it is sent.
     Durable,
     /// Nothing is written. A node that stops must never return, because it would break its promises. For benchmarks,
     /// and for clusters whose operator has explicitly accepted the loss of all data.
@@ -32,16 +32,18 @@ pub enum Persistence {
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// When its data is synced. Corruption can be located once the record is older than five times the idle time and
+    /// When its data is synced. Corruption can be located once the record is older than five times the idle time plus
     /// three syncs.
     Lazy,
-    /// When its id slot is synced too. Corruption can be located at any age, at the price of a second sync.
+    /// When its id slot is synced too. Corruption can be located however new the record is, at the price of a second
+    /// sync.
     Eager,
 }
 
 impl JournalOptions {
-    /// How long id slots wait while group commits continue. That is longer than without them, because a later group
-    /// commit also proves that the earlier ones were durable, and because writing at two offsets slows a disk down.
+    /// How long id slots wait while group commits continue. That is longer than on an idle journal, because a later
+    /// group commit also proves that the earlier ones were durable, and because writing at two offsets slows a disk
+    /// down.
     pub(crate) fn seal_busy(&self) -> Span {
         self.seal_idle.times(4)
     }

@@ -12,7 +12,7 @@
 //! 64 view's round   72 index   80 batch digest   88 promised view's round
 //! ```
 //! A header states its own position, so neither a misdirected write nor a client's payload that looks like a record is
-//! taken for one. The payload (a batch) needs no checksum of its own, because its digest is in the header.
+//! mistaken for a record. The payload (a batch) needs no checksum of its own, because its digest is in the header.
 
 use crate::{
     batch::Batch,
@@ -22,11 +22,11 @@ use crate::{
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Bytes of a record without its payload.
+/// Size of a record's header in bytes.
 pub(super) const HEADER: usize = 96;
-/// Bytes of an id slot: a header padded with zeros, so that no slot crosses a disk block.
+/// Size of an id slot in bytes: a header padded with zeros, so that no slot crosses a disk block.
 pub(super) const SLOT: usize = 128;
-/// Records start at multiples of this.
+/// Records start at multiples of this many bytes.
 pub(super) const ALIGN: u64 = 8;
 
 /// First bytes of a record in the data area.
@@ -47,8 +47,8 @@ pub enum Record {
         index: Index,
         batch: Batch,
     },
-    /// Everything up to `index` is committed, with the batches recorded before this. It needs no sync of its own. After
-    /// a loss it only covers indexes recorded since: an entry that was recovered without being
+    /// Everything up to `index` is committed, with the batches recorded before this record. This record needs no sync
+    /// of its own. After a loss it only covers indexes recorded since: an entry that was recovered without being
     /// [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is known to be
     /// committed.
     CommitIndex {
@@ -96,13 +96,13 @@ impl StoredRecord {
         }
     }
 
-    /// Bytes of the record in the data area.
+    /// The number of bytes that the record occupies in the data area.
     pub(super) fn footprint(&self) -> u64 {
         footprint(self.payload().map_or(0, Bytes::len) as u64)
     }
 }
 
-/// Bytes in the data area of a record with `payload` bytes.
+/// The number of bytes that a record with `payload` bytes of payload occupies in the data area.
 pub(super) fn footprint(payload: u64) -> u64 {
     (HEADER as u64 + payload).next_multiple_of(ALIGN)
 }

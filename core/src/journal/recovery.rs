@@ -1,9 +1,10 @@
 //! Recovery: reads the log back after a restart, and tells torn records from corrupt ones.
 //!
 //! A *torn* record was being written when the node died. It was never acknowledged, so it is dropped. A *corrupt*
-//! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently. The difference
-//! shows in traces of events that only happen once a round is durable: its id slots, or a record of a later round. Each
-//! header names the records of its round, and each slot those of its seal, which makes the test exact (H8).
+//! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently. Recovery tells
+//! them apart by looking for writes that happen only once a round is durable: its id slots, or a record of a later
+//! round. Each header states the range of records in its round, and each slot the range of records in its seal, which
+//! makes the test exact (H8).
 
 use super::{
     JournalError,
@@ -51,7 +52,7 @@ enum Verdict {
     Loss,
 }
 
-/// The decision table. `later`: there is a trace of something written after this record's round was durable.
+/// The decision table. `later` is true if there is evidence of a write made after this record's round was durable.
 fn verdict(body: BodyState, seal: SlotState, later: bool) -> Verdict {
     match (body, seal, later) {
         (BodyState::Good, _, _) => Verdict::Keep,
@@ -116,8 +117,8 @@ pub(super) fn read_log(
     Ok(tail)
 }
 
-/// The segments to read: all that exist between the oldest and the newest, the newest in any case, and the first of
-/// each gap, where one loss stands for the whole gap.
+/// The segments to read: all that exist from `oldest` to `newest`, the newest even if it is missing, and the first
+/// missing segment of each gap. One loss then stands for the whole gap.
 fn segments(files: &[(FileId, u64)], oldest: u64, newest: u64) -> Vec<u64> {
     let mut segments: Vec<u64> = [oldest, newest].into();
     for (file, _) in files {
@@ -140,9 +141,9 @@ struct OpenSegment {
 /// The number of records in a segment, according to its successor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
-    /// Exactly this many. All of them were durable and sealed before the successor was used.
+    /// The segment has exactly this many records. All of them were durable and sealed before the successor was used.
     Exactly(u32),
-    /// Unknown, but all of them were durable and sealed.
+    /// The number is unknown, but all records were durable and sealed.
     Sealed,
     /// This is the newest segment, so its last round may be torn.
     Open,
@@ -226,13 +227,14 @@ struct SegmentReader<'a> {
     end: End,
     /// The id table up to its last written slot.
     slots: Vec<Slot>,
-    /// Every record below this ordinal was durable once.
+    /// Every record below this ordinal is known to have been durable.
     durable: u32,
     /// End of the last record located so far.
     reached: u64,
     /// Records found by searching beyond a gap, if that was necessary.
     found: Option<BTreeMap<u32, Header>>,
-    /// The first record of the newest seal with any trace. Every record before it is durable and sealed.
+    /// The ordinal of the first record of the newest seal that has a readable slot. Every earlier record is durable and
+    /// sealed.
     last_seal: u32,
     promised: View,
     buffer: Vec<u8>,
@@ -273,7 +275,7 @@ impl<'a> SegmentReader<'a> {
         for ordinal in 0..limit {
             let slot = self.slots.get(ordinal as usize).copied().unwrap_or(Slot::Blank);
             let header = self.locate(ordinal, next, slot);
-            let item = header.and_then(|header| self.whole(&header));
+            let item = header.and_then(|header| self.read_record(&header));
             let body = match (header, &item) {
                 (Some(_), Some(_)) => BodyState::Good,
                 (Some(_), None) => BodyState::HeaderOnly,
@@ -357,13 +359,13 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// The record, if its payload is readable and matches.
-    fn whole(&mut self, header: &Header) -> Option<StoredRecord> {
+    fn read_record(&mut self, header: &Header) -> Option<StoredRecord> {
         let mut payload = Vec::new();
         let readable = self.image.read(header.offset + HEADER as u64, u64::from(header.length), &mut payload);
         if readable { header.item(payload.into()) } else { None }
     }
 
-    /// Whether there is a trace of an event that only happens once this record is durable.
+    /// Whether there is evidence of a write that happens only once this record is durable.
     fn was_durable(&mut self, ordinal: u32) -> bool {
         if ordinal >= self.durable {
             self.search();

@@ -2,7 +2,7 @@
 //!
 //! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If their
 //! members could vote afterwards, the old cluster might keep running beside the new one. So the identity file is
-//! replaced by a sealed one, with which no version of Ios starts:
+//! replaced by a sealed one, which every version of Ios refuses to open:
 //!
 //! ```text
 //! the six slots of the identity, each with another magic number      a block with the time of the last write
@@ -22,8 +22,8 @@ use alloc::vec::Vec;
 
 const MAGIC: [u8; 4] = *b"ioSl";
 
-/// Returns the operation that seals a disk, or `None` if it is sealed. Its member must be down. `written` is when the
-/// disk was last written, in nanoseconds since 1970, if that is known.
+/// Returns the operation that seals a disk, or `None` if it is sealed already. The disk's member must be down.
+/// `written` is when the disk was last written, in nanoseconds since 1970, if that is known.
 pub fn seal(disk: &mut dyn ReadDisk, written: Option<u64>) -> Result<Option<DiskAction>, JournalError> {
     let mut image = identity::read(disk).map_err(JournalError::Identity)?;
     if is_sealed(&image) {

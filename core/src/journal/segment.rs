@@ -20,12 +20,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: [u8; 4] = *b"ioSg";
-/// Copies of the header at the start of a segment.
+/// Number of copies of the header at the start of a segment.
 pub(super) const HEADERS: usize = 2;
 /// Offset of the id table.
 pub(super) const TABLE: u64 = (HEADERS * BLOCK) as u64;
 
-/// The least size in bytes of a segment with room for `records` records.
+/// The minimum size in bytes of a segment with room for `records` records.
 pub fn segment_bytes_min(records: u32) -> u64 {
     data_offset(records) + BLOCK as u64
 }
@@ -55,9 +55,9 @@ pub(super) struct SegmentHeader {
     pub(super) segment: u64,
     pub(super) node: NodeId,
     pub(super) nonce: DiskNonce,
-    /// The incarnation that created it.
+    /// The incarnation that created the segment.
     pub(super) incarnation: Incarnation,
-    /// The promise at that time.
+    /// The promised view when the segment was created.
     pub(super) promised: View,
     /// Maximum number of records.
     pub(super) records: u32,
@@ -79,7 +79,7 @@ pub(super) struct Begin {
 }
 
 impl SegmentHeader {
-    /// The operation that creates the file, or reuses that of segment `old`.
+    /// The operation that creates the file, or reuses the file of segment `old`.
     pub(super) fn create(&self, old: Option<u64>) -> DiskAction {
         let block = block::encode(MAGIC, self);
         let head = Bytes::from([block.as_slice(), &block].concat());
@@ -101,8 +101,8 @@ impl SegmentHeader {
     }
 }
 
-/// Capacity in records, and size in bytes, of a segment with room for `records` records that take `bytes`. Never less
-/// than the options say.
+/// Capacity in records, and size in bytes, of a segment that must hold `records` records with a total of `bytes` bytes.
+/// Neither is less than the configured value.
 pub(super) fn geometry(options: &JournalOptions, records: u32, bytes: u64) -> (u32, u64) {
     let records = records.max(options.segment_records);
     (records, options.segment_bytes.max(data_offset(records) + bytes))

@@ -7,20 +7,21 @@
 //! ```
 //! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
 //! all blocks. That is better than a seal in the file itself, or a rename. The identity has six copies and survives the
-//! corruption of four, so a damaged snapshot is never taken for an unfinished one. The same write that makes the
+//! corruption of four, so a damaged snapshot is never mistaken for an unfinished one. The same write that makes the
 //! snapshot valid also names the oldest segment still needed. Before that write the file is a leftover that the next
 //! opening removes; after it, older segments are removed or reused. So a crash between any two disk operations leaves
 //! either the old log, or the snapshot and the log after it.
 //!
-//! A segment is dropped only if all its records are at or below the snapshot's index. Promises in it are also in the
-//! identity. A *loss* in it (see [`super::recovery`]) may concern any index, so no segment is dropped until every loss
-//! is repaired, and the repair is durable.
+//! A segment is dropped only if all its records are at or below the snapshot's index. The segment's promises are also
+//! in the identity. A *loss* in a segment (see [`super::recovery`]) may concern any index, so no segment is dropped
+//! until every loss is repaired, and the repair is durable.
 //!
 //! The blocks of a snapshot are written one at a time, each with its own sync, so that group commits meanwhile still
-//! complete quickly. While the node runs, a snapshot is read by block, to be sent to a peer.
+//! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
-//! A damaged snapshot is taken again. If the state has not changed, the new one has the same file name, and the member
-//! has no snapshot until it is complete. So a read error alone does not count as damage: it may be transient.
+//! A damaged snapshot is replaced by a new one. If the state has not changed, the new one has the same file name, and
+//! the member has no snapshot until the new one is complete. So a read error alone does not count as damage: it may be
+//! transient.
 
 use super::{Identity, Journal, block::BLOCK};
 use crate::{
@@ -37,7 +38,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const MAGIC: [u8; 4] = *b"ioSn";
-/// Bytes of a block before its part of the stream.
+/// Size in bytes of the header that precedes the data of each block.
 const FRAME: usize = 16;
 /// Maximum number of block reads in progress: one for every peer of the largest cluster.
 pub const READS_MAX: usize = 16;
@@ -80,7 +81,7 @@ pub(super) struct Draft {
     blocks: u64,
     /// The write in progress.
     op: Option<OpId>,
-    /// The identity update that seals it.
+    /// The number of the identity change that seals the snapshot.
     sealing: Option<u64>,
     /// The file of the previous snapshot.
     replaces: Option<FileId>,
@@ -125,11 +126,12 @@ pub(super) struct Snapshots {
     /// The valid snapshot, unless it is damaged.
     pub(super) current: Option<SnapshotSeal>,
     pub(super) draft: Option<Draft>,
-    /// A snapshot that has become valid, until the caller has taken it.
+    /// Holds a snapshot that has just become valid, until the caller takes it.
     pub(super) sealed: Option<SnapshotSeal>,
-    /// Whether a draft was given up because the disk is full, until the caller has seen that.
+    /// Set when a draft is abandoned because the disk is full, and cleared when the caller has seen that.
     pub(super) lost_draft: bool,
-    /// Whether removals pause, because one failed on a full disk. They resume with the next attempt to create a file.
+    /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
+    /// a file.
     pub(super) removals_paused: bool,
     /// Operations in progress on files that are no longer needed.
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
@@ -137,7 +139,7 @@ pub(super) struct Snapshots {
     pub(super) to_remove: VecDeque<FileId>,
     /// Block reads in progress.
     pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
-    /// Block reads that have ended.
+    /// Finished block reads that the caller has not taken yet.
     pub(super) read: VecDeque<(SnapshotSeal, u64, BlockRead)>,
     /// The number of read errors in a row, by snapshot index and block number.
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
@@ -159,13 +161,13 @@ pub(super) enum Loss {
     None,
     /// Not repaired yet.
     Open,
-    /// Repaired. The record with this number says so.
+    /// The losses are repaired, and the `Whole` record has this number.
     Repaired(u64),
 }
 
 impl Snapshots {
     /// The file of operation `op`, if it belongs to a snapshot or an obsolete file.
-    pub(super) fn awaited(&self, op: OpId) -> Option<FileId> {
+    pub(super) fn file_of_op(&self, op: OpId) -> Option<FileId> {
         let draft = self.draft.as_ref().filter(|draft| draft.op == Some(op));
         let obsolete_op = self.obsolete_ops.iter().find(|(obsolete_op, _)| *obsolete_op == op);
         let read = self.reads.iter().find(|(read, _, _)| *read == op);
@@ -192,7 +194,7 @@ impl Snapshots {
 
     /// Handles an operation that failed because the disk is full. Abandons the snapshot that `op` was writing, or
     /// retries a removal later. Returns whether `op` was one of these.
-    pub(super) fn lose_draft(&mut self, op: OpId) -> bool {
+    pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
             self.to_remove.push_back(file_of(&draft.seal));
             self.lost_draft = true;
@@ -251,7 +253,7 @@ impl Journal {
         !self.is_volatile() && self.ready() && self.may_create()
     }
 
-    /// Whether a snapshot was given up because the disk is full. Reports each case once.
+    /// Whether a snapshot was abandoned because the disk is full. Reports each case once.
     pub fn take_lost_draft(&mut self) -> bool {
         core::mem::take(&mut self.snapshots.lost_draft)
     }
@@ -266,8 +268,8 @@ impl Journal {
         self.snapshots.draft.as_ref().map(|draft| draft.seal.index)
     }
 
-    /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished one is given up. A
-    /// valid one is never overwritten while it is readable.
+    /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
+    /// A valid snapshot is never overwritten while it is readable.
     pub fn draft_snapshot(&mut self, index: Index, state_hash: u64, block: u32, out: &mut Vec<Output>) {
         assert!(self.keeps_snapshots(), "a journal that writes nothing, or has no room, has no new snapshots");
         assert!(self.snapshot().is_none_or(|seal| seal.index < index), "a snapshot is only replaced by a newer one");
@@ -301,7 +303,8 @@ impl Journal {
         draft.op = Some(op);
     }
 
-    /// Seals the snapshot: it becomes valid once the identity that names it is durable. All its blocks already are.
+    /// Seals the snapshot: it becomes valid once the identity that names it is durable. All its blocks are already
+    /// durable.
     pub fn seal_snapshot(&mut self) {
         assert!(self.wants_block(), "a snapshot is sealed when all of it is durable");
         let current = self.current_segment();
@@ -338,12 +341,12 @@ impl Journal {
         self.snapshots.draft.as_ref().is_some_and(|draft| draft.sealing.is_some())
     }
 
-    /// The snapshot that has just become valid. Returns each once.
+    /// The snapshot that has just become valid. Each snapshot is returned only once.
     pub fn take_sealed(&mut self) -> Option<SnapshotSeal> {
         self.snapshots.sealed.take()
     }
 
-    /// Completes a seal that is durable, and removes the files it has made obsolete.
+    /// Makes the draft the current snapshot once its seal is durable, and removes obsolete files.
     pub(super) fn proceed_with_snapshot(&mut self, out: &mut Vec<Output>) {
         let sealing = self.snapshots.draft.as_ref().and_then(|draft| draft.sealing);
         if sealing.is_some_and(|change| self.identity.is_durable(change)) {
@@ -395,7 +398,7 @@ impl Journal {
         true
     }
 
-    /// The next block read that has ended: the snapshot, the block's number, and the result.
+    /// Takes the next finished block read: the snapshot, the block's number, and the result.
     pub fn take_read(&mut self) -> Option<(SnapshotSeal, u64, BlockRead)> {
         self.snapshots.read.pop_front()
     }

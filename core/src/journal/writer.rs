@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 /// Payloads of at least this many bytes are written from their own buffer; smaller ones are copied into a common one.
 const BY_REFERENCE: usize = 4096;
-/// Once this many slots wait, the next round writes them. They fill four disk blocks.
+/// Once this many slots wait, the next round writes them. That many slots fill four disk blocks.
 const UNSEALED_MAX: usize = 128;
 
 /// The state of the journal's segments.
@@ -30,9 +30,9 @@ pub(super) enum WriterStage {
     Closed,
     /// The fresh segment of this incarnation is being created.
     Creating,
-    /// Recovered records are being copied into it, from the last seal on.
+    /// Recovered records are being copied into the fresh segment, from the last seal on.
     Copying,
-    /// The identity is being updated with the new segment, as its change number `change`.
+    /// The identity is being updated to name the new segment. `change` is the number of that identity change.
     Naming { change: u64 },
     /// Rounds are written as records arrive.
     Running,
@@ -70,16 +70,16 @@ pub(super) struct Round {
     pub(super) op: OpId,
     pub(super) since: Time,
     segment: u64,
-    /// Number of appended records that it makes durable.
+    /// Number of appended records that this write makes durable.
     records: u64,
-    /// Number of records that are sealed once it is done.
+    /// Number of records that are sealed once this write completes.
     seals: u64,
     bytes: usize,
-    /// The headers of its own records, to be written as slots later.
+    /// The headers of the records in this write, to be written as slots later.
     headers: Vec<Header>,
 }
 
-/// One disk write under construction. Small pieces share a buffer, large payloads are written from their own.
+/// One disk write under construction. Small pieces share a buffer, large payloads are written from their own buffers.
 struct Pieces {
     buffer: Vec<u8>,
     /// Offset in the file, and its content.
@@ -131,7 +131,7 @@ impl Segment {
 }
 
 impl Journal {
-    /// Starts everything that can start, except rounds: these wait for the end of the driver's loop iteration.
+    /// Starts every disk operation that is ready, except rounds, which wait for the end of the driver's loop iteration.
     pub(super) fn proceed(&mut self, now: Time, out: &mut Vec<Output>) {
         match self.stage {
             WriterStage::Closed => {
@@ -177,8 +177,8 @@ impl Journal {
         self.segment().number
     }
 
-    /// Whether the identity may be written. Before the fresh segment is complete, it would name the old segment for an
-    /// incarnation that has none yet.
+    /// Whether the identity may be written. Before the fresh segment is complete, a write would record the new
+    /// incarnation together with the old segment.
     pub(super) fn may_write_identity(&self) -> bool {
         !matches!(self.stage, WriterStage::Closed | WriterStage::Creating | WriterStage::Copying)
     }
@@ -286,7 +286,7 @@ impl Journal {
         wants && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()
     }
 
-    /// Starts a round with as many records as fit into the segment, or the switch to the next segment if none does.
+    /// Starts a round with as many records as fit into the segment, or switches to the next segment if no record fits.
     pub(super) fn begin_round(&mut self, now: Time, out: &mut Vec<Output>) {
         let (mut fitting, mut bytes) = (0, 0);
         for item in &self.staged {

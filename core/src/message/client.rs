@@ -42,7 +42,8 @@ pub struct ClientRequest {
     /// The client's number for the request, repeated in the response. A write is identified by its session and sequence
     /// number instead, and an inquiry by the request that it is about.
     pub tag: u64,
-    /// A frame carries only the name of the program. The driver adds the rest: see [`ClientRequest::set_caller`].
+    /// A frame carries only the name of the program. The driver adds the other fields: see
+    /// [`ClientRequest::set_caller`].
     pub caller: Caller,
     pub body: Body,
 }
@@ -95,14 +96,14 @@ pub enum Body<P = Bytes> {
     Watch {
         /// The first revision whose events are wanted.
         from: Revision,
-        /// The number of bytes that the member may send before it waits for more credit. The events of one revision
-        /// are sent together, so it may exceed this by one of them.
+        /// The number of bytes that the member may send before it waits for more credit. The events of one revision are
+        /// sent together, so the member may exceed the credit by one revision.
         credit: u32,
-        /// The keys.
+        /// The keys to watch.
         payload: P,
     },
     /// Adds bytes to the credit of a watch, and asks for its progress: the member answers with
-    /// [`ClientResponse::Events`] even if there are none. With a credit of 0 it only asks.
+    /// [`ClientResponse::Events`] even if there are none. With a credit of 0, the request only asks for progress.
     WatchCredit {
         credit: u32,
     },
@@ -123,19 +124,20 @@ pub enum Admin {
     /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once another leader is
     /// heard.
     Transfer {
-        /// The new leader. Without it, the member that answers fastest is chosen.
+        /// The new leader. If this is `None`, the member that answers fastest is chosen.
         to: Option<NodeId>,
     },
     /// Asks the leader to change the configuration. The response is [`ClientResponse::Done`] once the leader is about
-    /// to propose it. Whether it takes effect shows in the roster. A follower forwards it if it forwards writes. After
-    /// [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
+    /// to propose it. The roster shows whether the change took effect. A follower that forwards writes forwards this
+    /// request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
         /// Accepts that the cluster stops if a new disk fails.
         force: bool,
     },
-    /// Asks for a snapshot that has everything up to `above`, for a backup. A node without one starts to take it. The
-    /// response is [`ClientResponse::Snapshot`] at once, so the client repeats the request until there is one.
+    /// Asks for a snapshot that has everything up to `above`, for a backup. A node that has no such snapshot starts to
+    /// take one. The response is [`ClientResponse::Snapshot`] at once, so the client repeats the request until there is
+    /// one.
     Snapshot { above: Index },
     /// Asks for a block of the node's snapshot. If the node has another snapshot by now, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
@@ -162,8 +164,8 @@ impl ClientRequest {
         Self { caller, ..self }
     }
 
-    /// Gives a request that has arrived the caller of its `connection`. If the request names a program, the connection
-    /// keeps that name for its later requests.
+    /// Sets the caller of a received request to the caller of its `connection`. If the request names a program, the
+    /// connection keeps that name for its later requests.
     #[inline]
     pub fn set_caller(&mut self, connection: &mut Caller) {
         if !self.caller.borrowed().is_anonymous() {
@@ -257,16 +259,15 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         report: Box<Report>,
     },
-    /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless
-    /// they have several megabytes. Then all responses but the last have only events of that revision, which is both
-    /// their `from` and their `next`.
+    /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless they
+    /// take several megabytes. Then all responses but the last have only events of that revision, which is both their
+    /// `from` and their `next`.
     Events {
         /// From the request.
         tag: u64,
-        /// The `next` of the response before, or the first revision of the watch.
+        /// The `next` of the previous response, or the first revision of the watch.
         from: Revision,
-        /// The response has every event from `from` on and before this revision. A new watch from here on
-        /// continues this one.
+        /// The response has every event in `from..next`. A new watch from here on continues this one.
         next: Revision,
         /// The events, as the service encodes them. It may be empty.
         payload: P,
@@ -274,9 +275,10 @@ pub enum ClientResponse<P = Bytes> {
     /// The node's durable snapshot.
     Snapshot {
         tag: u64,
-        /// `None` if it has none yet that the request asks for.
+        /// `None` if the node has no snapshot yet that satisfies the request.
         snapshot: Option<Box<DurableSnapshot>>,
-        /// Bytes written so far of the snapshot that is being taken. They tell a client that waits whether it advances.
+        /// Bytes written so far of the snapshot that is being taken. A waiting client can tell from this whether the
+        /// snapshot makes progress.
         written: u64,
     },
     /// A block of that snapshot.
@@ -286,13 +288,13 @@ pub enum ClientResponse<P = Bytes> {
     /// The response to `Inquire`. With the tag [`ANNOUNCEMENT`], it reports that a long request is still arriving.
     Progress {
         request: RequestKey,
-        /// Whether it is a write or a registration that is queued or proposed.
+        /// Whether the request is a write or a registration that is queued or proposed.
         is_pending: bool,
     },
 }
 
 impl<P> ClientResponse<P> {
-    /// Whether the node has sent it unsolicited, for all clients on the connection.
+    /// Whether the node has sent this response unsolicited, for all clients on the connection.
     pub fn is_announcement(&self) -> bool {
         matches!(self, ClientResponse::Members { .. } | ClientResponse::Progress { .. })
             && self.key() == RequestKey::Tag(ANNOUNCEMENT)
@@ -361,7 +363,7 @@ pub enum Refusal {
     NotReady,
     /// Not queued: too many requests are waiting.
     Overloaded {
-        /// An earlier attempt would probably be refused too. Zero if the node has no estimate.
+        /// A retry sooner than this would probably be refused too. Zero if the node has no estimate.
         retry_after: Span,
     },
     /// Not queued: the service rejects it, for this reason.
@@ -373,7 +375,7 @@ pub enum Refusal {
         /// The size in bytes.
         actual: u64,
     },
-    /// The leader that proposed it no longer leads. The outcome is unknown: it may still be executed.
+    /// The leader that proposed the request no longer leads. The outcome is unknown: the request may still be executed.
     Deposed {
         /// The new leader, as far as this node knows.
         leader: Option<NodeId>,
@@ -387,9 +389,9 @@ pub enum Refusal {
     NotServed { mode: ReadMode },
     /// The leadership was not transferred, for this reason.
     NoTransfer(String),
-    /// Not queued: the leader's disk takes no writes, and the other members could not store any without it.
+    /// Not queued: the leader's disk takes no writes, and the other members could not commit writes without that disk.
     NoStorage,
-    /// Not queued: the service holds more than this many bytes, and the request would add to them.
+    /// Not queued: the service holds more than this many bytes, and the request would add more.
     Full { limit: u64 },
     /// The watch has ended, because some of its events are no longer in the history.
     Compacted {
@@ -403,7 +405,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Overload by a fixed limit, for which the node has no estimate of the delay.
+    /// A refusal because a fixed limit was reached. The node has no estimate of when to retry.
     pub const OVERLOADED: Refusal = Refusal::Overloaded { retry_after: Span::ZERO };
 
     /// Whether the refused attempt can never be executed, because it was never proposed.

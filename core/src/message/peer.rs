@@ -156,7 +156,7 @@ pub enum PeerMessage<P = Batch> {
     },
     /// The sender has lost its state, and asks for a snapshot.
     SnapshotAsk {
-        /// The index at which the snapshot must end, or a later one.
+        /// The snapshot must include at least this index.
         above: Index,
     },
     /// Offers the sender's newest snapshot, because requested entries are compacted away.
@@ -165,7 +165,7 @@ pub enum PeerMessage<P = Batch> {
     SnapshotAck { seal: SnapshotSeal, next: u64 },
     /// One block of a snapshot.
     SnapshotChunk { seal: Box<SnapshotSeal>, number: u64, data: Bytes },
-    /// The leader reports that it and a majority of the members had another state than the receiver.
+    /// The leader reports that it and a majority of the members had a different state than the receiver.
     Diverged {
         /// The index after which the states were compared.
         index: Index,
@@ -196,29 +196,31 @@ pub enum PeerMessage<P = Batch> {
     Standing(Box<PeerStatus>),
     /// Like `Accept`, for a receiver that may have the batch. It travels behind all earlier copies of the batch.
     AcceptDigest(Box<AcceptDigest>),
-    /// The answer to `AcceptDigest` of a sender that lacks the batch.
+    /// The answer to `AcceptDigest` if the sender lacks the batch.
     Missing {
         view: View,
         index: Index,
         /// From the request.
         attempt: u32,
     },
-    /// A candidate asks for batches that promises have omitted. Without any, the message only shows that the candidate
-    /// is alive.
+    /// A candidate asks for batches that promises have omitted. If `wanted` is empty, the message only shows that the
+    /// candidate is alive.
     BatchesAsk { view: View, wanted: Vec<(Index, Digest)> },
-    /// The answer to `BatchesAsk`: the first of the batches that the sender holds. They may be uncommitted.
+    /// The answer to `BatchesAsk`: the requested batches that the sender holds, up to a size limit. They may be
+    /// uncommitted.
     Batches { batches: Vec<(Index, P)> },
     /// Asks for a `ProbeAck`.
     Probe(Probe),
-    /// Returns a probe, behind all bulk data that the sender has sent before.
+    /// Returns a probe. It travels behind all bulk data that the sender has sent before.
     ProbeAck(Probe),
-    /// Asks the leader for a change of the configuration, for a client of the sender.
+    /// Asks the leader for a change of the configuration, on behalf of a client of the sender.
     ForwardChange(Box<ForwardedChange>),
     /// The only answer to a `ForwardChange`.
     ChangeAnswer {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// Why the leader never proposes the change for this request; `None` if it is about to.
+        /// Why the leader refused the change, which is final for this request; `None` if the leader is about to propose
+        /// it.
         refusal: Option<Box<str>>,
     },
 }
@@ -228,7 +230,7 @@ pub enum PeerMessage<P = Batch> {
 pub struct ForwardedChange {
     /// Identifies the request: the sender's incarnation, and the counter of its `Forward` messages.
     pub nonce: (Incarnation, u64),
-    /// Only the leader of this view takes it.
+    /// Only the leader of this view accepts the request.
     pub view: View,
     pub caller: Caller,
     pub change: Box<Change>,
@@ -259,7 +261,7 @@ pub struct Probe {
 /// The view, priority and timeouts of forwarded commands.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForwardOptions {
-    /// Only the leader of this view takes them.
+    /// Only the leader of this view accepts the commands.
     pub view: View,
     pub is_urgent: bool,
     /// For each command, the milliseconds until its client times out.
@@ -288,18 +290,18 @@ pub enum ForwardOutcome {
         index: Index,
         /// The digest of their batch.
         digest: Digest,
-        /// The position of the first one in the batch.
+        /// The position of the first command in the batch.
         at: u32,
-        /// The position of the first one among the forwarded commands.
+        /// The position of the first command among the forwarded commands.
         first: u32,
         /// Number of consecutive commands.
         count: u32,
     },
-    /// Some of the commands will get no index. They may be executed all the same.
+    /// Some of the commands will get no index. They may be executed anyway.
     Refused { first: u32, count: u32 },
-    /// Some of the commands were refused for overload, and will never be executed.
+    /// Some of the commands were refused because of overload, and will never be executed.
     Overloaded { first: u32, count: u32, retry_after: Span },
-    /// A large message has arrived, so the sender's window has room again.
+    /// A large `Forward` has arrived, so the follower's send window has room again.
     Received,
 }
 
@@ -316,7 +318,7 @@ impl ForwardOutcome {
 }
 
 impl PeerMessage {
-    /// The highest [level] of the batches in it.
+    /// The highest [level] of the batches in this message.
     pub fn level(&self) -> u32 {
         let highest =
             |batches: &mut dyn Iterator<Item = &Batch>| batches.map(Batch::level).max().unwrap_or(level::FIRST_LEVEL);
@@ -367,7 +369,7 @@ impl<P> PeerMessage<P> {
         )
     }
 
-    /// The latest view in the message, without those of entries; [`View::ZERO`] if there is none.
+    /// The latest view in the message, not counting the views of log entries; [`View::ZERO`] if there is none.
     pub fn latest_view(&self) -> View {
         match self {
             PeerMessage::PreVoteReply { view, promised, .. } | PeerMessage::Reject { view, promised } => {
@@ -442,7 +444,7 @@ pub enum LinkRefusal {
     Cluster,
     /// The id belongs to no member.
     Stranger,
-    /// The id is known with another disk: the directory was emptied or replaced.
+    /// The id is known to belong to another disk: the directory was emptied or replaced.
     Disk,
     /// A later incarnation of the same disk is known: this is an old copy, or two processes use one directory.
     Incarnation,
@@ -478,7 +480,7 @@ pub struct Promise<P = Batch> {
     pub view: View,
     /// The first index that this chunk covers.
     pub from: Index,
-    /// The first index after it.
+    /// The first index after this chunk.
     pub to: Index,
     /// One past the last index at which the sender holds anything.
     pub end: Index,

@@ -106,7 +106,7 @@ pub struct Report {
     /// Committed entries that are not executed yet; `None` while it waits for a snapshot or repairs its log.
     pub lag: Option<u64>,
     pub usage: Usage,
-    /// How this member was started, and each member that it has connected to since then.
+    /// How each member was started: this member, and every member that it has connected to since its start.
     pub launches: BTreeMap<NodeId, Launch>,
     /// Filled in by the driver.
     pub host: Host,
@@ -125,7 +125,7 @@ pub struct Usage {
     pub alarms: Vec<Alarm>,
 }
 
-/// An alarm of etcd's API. One that an operator raises is replicated, and stays until an operator clears it.
+/// An alarm of etcd's API. An alarm that an operator raises is replicated, and stays until an operator clears it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Alarm {
     /// The member id that the operator has named. The alarm holds for the whole cluster.
@@ -220,7 +220,8 @@ pub struct Host {
     pub memory: Utilization,
     /// Connections of clients, in all protocols.
     pub clients: Utilization,
-    /// Files that the process needs with the maximum number of connections, and the number that it may open.
+    /// The number of files that the process needs at the maximum number of connections, and the number that it may
+    /// open.
     pub files: Utilization,
     /// Whether its data directory takes writes.
     pub storage: Storage,
@@ -258,7 +259,7 @@ pub struct Certificate {
     pub reload_error: Option<String>,
     /// Its extended key usage allows servers.
     pub is_for_servers: bool,
-    /// Why some clients may fail with the files in use, apart from the dates and the usage of the certificate.
+    /// Any reason, other than the certificate's dates and key usage, why some clients may fail with the files in use.
     pub defect: Option<String>,
 }
 

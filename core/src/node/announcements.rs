@@ -26,7 +26,8 @@ pub(super) struct Announcements {
 }
 
 impl<S: Service> Node<S> {
-    /// Answers a request for the members. A client that wants no more than this answer uses the tag [`ANNOUNCEMENT`].
+    /// Answers a request for the members. A client that does not want to subscribe to changes uses the tag
+    /// [`ANNOUNCEMENT`].
     pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
         if tag != ANNOUNCEMENT {
             self.announcements.subscribers.insert(connection);
@@ -43,7 +44,7 @@ impl<S: Service> Node<S> {
     #[inline]
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
         let log = self.replica.log();
-        // The addresses change when the log reaches an epoch, and the members later, when the replica enters it.
+        // The addresses change when the log reaches an epoch, and the members change later, when the replica enters it.
         let source = (log.history().ahead(log.commit_index()).epoch, self.replica.members());
         if self.announcements.source.replace(source) != Some(source) {
             self.compare_addresses(out);

@@ -115,8 +115,8 @@ impl fmt::Display for OpenError {
 
 impl core::error::Error for OpenError {}
 
-/// Up to this many commands or batches are executed at once, even if urgent output waits: that takes less time than
-/// another iteration of the driver's loop.
+/// Up to this many commands or batches are executed at once, even if urgent output is waiting, because executing them
+/// takes less time than another iteration of the driver's loop.
 const INLINE_APPLY_MAX: usize = 8;
 
 /// One member: a replica with its journal, sessions and service. It can be cloned and compared between steps.
@@ -124,7 +124,7 @@ const INLINE_APPLY_MAX: usize = 8;
 pub struct Node<S> {
     config: NodeConfig,
     phase: Phase,
-    /// The latest time given. A driver's clock that goes back is ignored.
+    /// The latest time passed in by the driver. An earlier time is ignored.
     now: Time,
     /// The latest [`Input::TimeOfDay`].
     unix_ns: u64,
@@ -134,8 +134,8 @@ pub struct Node<S> {
     machine: Machine<S>,
     /// Everything up to here is executed.
     applied: Index,
-    /// Whether the last step postponed the execution of batches, so that its output left first. Then the next step
-    /// begins by executing them.
+    /// Whether the last step postponed the execution of batches, so that its output could be sent first. Then the next
+    /// step begins by executing them.
     is_deferred: bool,
     /// The configurations that the log determines up to `applied`.
     history: ConfigurationHistory,
@@ -147,11 +147,11 @@ pub struct Node<S> {
     restored: Option<(Machine<S>, ConfigurationHistory)>,
     /// The revisions in the durable snapshot, and in the one that was begun last.
     revisions: (Revision, Revision),
-    /// The largest size of the service's history since a snapshot was last begun, asked for or restored.
+    /// The largest size of the service's history since a snapshot was last begun, requested or restored.
     history_peak: u64,
     /// Clients that wait for a block of the durable snapshot.
     block_requests: Vec<BlockRequest>,
-    /// Trace events of the opening, reported with the first output.
+    /// Trace events from opening the node. They are reported with the first output.
     opened: Vec<Note>,
     connections: BTreeSet<ConnectionId>,
     announcements: Announcements,
@@ -172,7 +172,7 @@ enum Phase {
     /// Shutting down: waits for the disk.
     Stopping,
     /// A member refused this node because it knows a later incarnation of its disk. The node waits until the journal
-    /// has recorded that, so that no restart follows.
+    /// has recorded that, so that it cannot be restarted.
     Retiring {
         by: NodeId,
         ticket: Ticket,
@@ -222,7 +222,7 @@ impl<S: Service> Node<S> {
         }
         let held = recovered.entries.iter().map(|entry| entry.index);
         check_reach(recovered.base, held, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
-        // A round grows by one above those of other nodes, so an honest promise is far below twice the maximum.
+        // A new round is only one above the highest round seen, so a valid promise is far below twice the maximum.
         if recovered.identity.promised.round_within() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
@@ -236,7 +236,7 @@ impl<S: Service> Node<S> {
         let revision = machine.revision();
         let opened = opened_notes(&recovered);
         let epoch_config =
-            voting_on(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
+            voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         Ok(Self {
@@ -368,8 +368,8 @@ impl<S: Service> Node<S> {
         first.map(|time| (time, Timer::Clock))
     }
 
-    /// For a member that never votes again: the state in its snapshot, unless that is lost, and its answer to a
-    /// candidate that asks for everything above.
+    /// Consumes a member that will never vote again. Returns the state in its snapshot, unless that is lost, and the
+    /// answer that it would give to a `Prepare` for all entries above the snapshot.
     pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
@@ -424,7 +424,7 @@ impl<S: Service> Node<S> {
         (!self.replica.is_repairing()).then(|| self.replica.known_commit_index().0.saturating_sub(self.applied.0))
     }
 
-    /// The time between this node's heartbeats, if the lease in force needs a shorter one than the option.
+    /// This node's heartbeat interval, if the current lease forces it to be shorter than the configured interval.
     pub fn shortened_heartbeat(&self) -> Option<Span> {
         let options = &self.config.options;
         Some(options.heartbeat_for(self.configuration())).filter(|heartbeat| *heartbeat != options.heartbeat)
@@ -486,7 +486,7 @@ impl<S: Service> Node<S> {
         self.replica.queued_bytes()
     }
 
-    /// The latencies of its clients' requests since it opened.
+    /// The latencies of client requests since this node opened.
     pub fn latencies(&self) -> &Latencies {
         &self.latencies
     }
@@ -526,7 +526,7 @@ impl<S: Service> Node<S> {
         matches!(self.phase, Phase::Running | Phase::HandingOver)
     }
 
-    /// Shuts down. A leader transfers its leadership first; a second call does not wait for that.
+    /// Shuts down. A leader transfers its leadership first; a second call does not wait for the transfer.
     fn shut_down(&mut self, out: &mut Vec<Output>) {
         if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
             self.phase = Phase::HandingOver;
@@ -623,7 +623,7 @@ impl<S: Service> Node<S> {
                 break;
             }
             if self.origin().is_waiting() {
-                return self.replica.want_start(Batch::start(self.unix_ns));
+                return self.replica.schedule_start(Batch::start(self.unix_ns));
             }
             let log_time = self.machine.log_time();
             self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));
@@ -664,8 +664,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Whether nothing is left to write, or the disk does not take it within an election timeout. Records that were
-    /// never written were never acknowledged.
+    /// Whether nothing is left to write, or the disk has not completed the remaining writes within an election timeout.
+    /// Records that were never written were never acknowledged.
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
         let timeout = self.config.options.election_timeout;
         self.replica.is_settled() && !self.journal.wants_flush() && !self.journal.is_writing()
@@ -674,7 +674,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Stops a node that runs on an old copy of its disk, once the journal has recorded that. Without the record, each
-    /// restart would count one incarnation further, until the old copy appeared to be the newest (H12).
+    /// restart would increment the incarnation, until the old copy appeared to be the newest (H12).
     fn retire(&mut self, out: &mut Vec<Output>, by: NodeId, ticket: Ticket) {
         self.phase = Phase::Retiring { by, ticket };
         if self.journal.covers(ticket) {
@@ -693,9 +693,9 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// The range of the log on which a disk of this level votes, without addresses; `None` if its configuration does not
-/// follow from `genesis`.
-fn voting_on(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
+/// The configuration of the epoch in which the recovered disk votes, without addresses; `None` if that configuration
+/// cannot result from changes to `genesis`.
+fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u32) -> Option<EpochConfiguration> {
     let Some(Entered { first, draft, disks, .. }) = recovered.identity.entered.as_deref() else {
         return Some(EpochConfiguration::genesis(genesis.clone()));
     };

@@ -1,8 +1,8 @@
-//! The queue of reads that are ready to be answered, with backpressure for clients that do not take their answers.
+//! The queue of reads that are ready to be answered, with backpressure for clients that do not read their answers.
 //!
-//! A short query may have a long result. So one step answers a bounded amount, and a client whose send buffer is full
-//! gets no more answers until it has drained. A read is evaluated when it is answered. The state may have changed since
-//! the read became ready. That is linearizable, because the read has not been answered yet.
+//! A short query may have a long result. So one step answers a bounded number of bytes, and a client whose send buffer
+//! is full gets no more answers until the buffer has drained. A read is evaluated when it is answered. The state may
+//! have changed since the read became ready. That is linearizable, because the read has not been answered yet.
 
 use crate::{ids::ConnectionId, replica::reads::Read};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -10,13 +10,13 @@ use bytes::Bytes;
 
 /// Maximum bytes of `queue`, and separately of `slow`. Further reads are refused.
 const BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes of reads held back for one slow client, exceeded by one read at most.
+/// Maximum bytes of reads held back for one slow client. One read may exceed the limit.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads that are ready to be answered.
 #[derive(Clone, Default, Debug)]
 pub(super) struct ReadyReads {
-    /// Reads of clients that take answers, in the order of arrival.
+    /// Reads of clients that are not known to be slow, in the order of arrival.
     queue: VecDeque<Read>,
     /// Bytes of the reads in `queue`.
     queued: usize,
@@ -40,7 +40,7 @@ impl ReadyReads {
         self.queue.is_empty() && self.ring.is_empty()
     }
 
-    /// Queues a read. Returns it if `reads_max` reads or too many bytes are queued already.
+    /// Queues a read. Returns the read as an error if `reads_max` reads or too many bytes are queued already.
     pub fn push(&mut self, read: Read, reads_max: usize) -> Result<(), Read> {
         if self.slow.contains_key(&read.connection) {
             return self.hold(read);
@@ -89,7 +89,8 @@ impl ReadyReads {
         }
         slow.bytes += weight(&read);
         self.held += weight(&read);
-        // A copy, because the read may wait for long and must not keep the whole receive buffer alive.
+        // The payload is copied, because the read may wait for a long time and must not keep the whole receive buffer
+        // alive.
         read.payload = Bytes::copy_from_slice(&read.payload);
         slow.reads.push_back(read);
         Ok(())
@@ -170,7 +171,7 @@ mod tests {
         };
         assert_eq!(fill(&mut ready, 1, 10, 100), 100);
         assert_eq!(fill(&mut ready, 1, 1 << 17, 10_000), 512);
-        // Most of client 1's reads are refused once it turns out to be slow, and none of another client.
+        // Most of client 1's reads are refused once it turns out to be slow. No read of another client is refused.
         ready.set_flow(ConnectionId(1), false);
         ready.push(read(0, 1, 10), 10_000).unwrap_err();
         let (refused, answered): (Vec<_>, Vec<_>) = core::iter::from_fn(|| ready.next()).partition(Result::is_err);

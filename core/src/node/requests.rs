@@ -20,12 +20,12 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
-/// Maximum bytes of read results in one step, exceeded by one result at most. A short query may have a long result, and
-/// the driver must see a slow client before too many results have piled up.
+/// Maximum bytes of read results in one step; the last result may exceed the limit. A short query may have a long
+/// result, and the driver must see a slow client before too many results have piled up.
 const ANSWERS_PER_STEP: usize = 1 << 20;
 /// Each result counts as at least this many bytes.
 const ANSWER_MIN: usize = 64;
-/// A longer write is not urgent. This is room for the ids of 16,000 leases.
+/// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
 const URGENT_MAX: usize = 128 << 10;
 
 /// The response to a request, or `None` if it follows later.
@@ -60,7 +60,7 @@ impl<S: Service> Node<S> {
             }
             Body::Suggest => {
                 if self.phase == Phase::Running {
-                    self.with_turn(out, Replica::suggested);
+                    self.with_turn(out, Replica::election_suggested);
                 }
                 Ok(Some(ClientResponse::Done { tag }))
             }
@@ -100,8 +100,8 @@ impl<S: Service> Node<S> {
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> Handled {
         let is_ready = if mode == ReadMode::Stale { self.serves_reads() } else { self.participates() };
-        // Without a state even a stale read has no answer. A restored state has the revision and the lease ids of the
-        // old cluster until its start.
+        // A node that has lost its state cannot answer even a stale read. A state restored from a backup keeps the old
+        // cluster's revision and lease ids until the start batch is applied.
         if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }

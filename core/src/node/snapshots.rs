@@ -21,7 +21,7 @@ use crate::{
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 
-/// Maximum number of blocks that are read for clients at the same time. Peers need the others.
+/// Maximum number of blocks that are read for clients at the same time. The remaining disk reads are left for peers.
 const BLOCK_REQUESTS_MAX: usize = 4;
 const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";
 const NO_SNAPSHOTS: &str = "this member can take no snapshot, because its disk is full or it keeps no journal";
@@ -42,8 +42,9 @@ impl<S: Service> Node<S> {
             && (self.replica.wants_compaction() || self.snapshotter.is_some() && self.journal.wants_block())
     }
 
-    /// Requests a snapshot after a large compaction. A restart would otherwise rebuild all of that history,
-    /// only to discard it again. The bound of half the remaining state keeps snapshots in proportion to the writes.
+    /// Requests a snapshot after the service has compacted much of its history. A restart would otherwise rebuild all
+    /// of that history, only to discard it again. The discarded part must be at least half the size of what remains,
+    /// which keeps the cost of snapshots proportional to the writes.
     #[inline]
     pub(super) fn check_history_size(&mut self) {
         let service = self.machine.service();
@@ -149,7 +150,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// A snapshot is durable. A received one is installed; either way the log up to its index can be compacted.
+    /// A snapshot is durable. If it was received from a peer, it is installed. In any case the log up to its index can
+    /// be compacted.
     fn sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
             (self.machine, self.history) = (machine, history.clone());
@@ -195,7 +197,7 @@ impl<S: Service> Node<S> {
         if !self.journal.keeps_snapshots() {
             return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
         }
-        // A snapshot of an earlier state would not reach up to `above`.
+        // Until `above` is applied, a new snapshot would not reach that index.
         if above <= self.applied {
             self.replica.want_snapshot(above);
         }

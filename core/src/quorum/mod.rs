@@ -2,8 +2,8 @@
 //! quorum, Q1).
 //!
 //! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two Q2s need
-//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if that holds. It is proved by arithmetic where
-//! possible (two counts or weights that together exceed the total; a row and a column of a grid always cross),
+//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if that holds. The property is proved by arithmetic
+//! where possible (two counts or weights that together exceed the total; a row and a column of a grid always cross),
 //! otherwise by testing every pair.
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
@@ -34,11 +34,11 @@ pub struct QuorumSystem {
 /// The quorums of one phase.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 enum Family {
-    /// Any sets of at least this many members.
+    /// Any set of at least this many members.
     Count(u8),
     /// Sets with a total weight of at least `least`. `weights` are in ascending order of member ids.
     Weight { weights: Vec<u16>, least: u32 },
-    /// Sets that contain one of these.
+    /// Sets that contain one of these sets.
     AnyOf(Vec<NodeSet>),
 }
 
@@ -56,9 +56,9 @@ pub enum QuorumError {
     },
     /// The cluster has no members, or more than [`MEMBERS_MAX`].
     Members(usize),
-    /// A phase 2 quorum of no members, or of more than there are.
+    /// The phase 2 quorum size is zero, or larger than the cluster.
     Size { spec: QuorumSpec, members: usize },
-    /// Weights or a grid for another number of members.
+    /// The weights or the grid describe a different number of members than the cluster has.
     Shape {
         spec: QuorumSpec,
         /// The number of members that the specification describes.
@@ -66,7 +66,7 @@ pub enum QuorumError {
         /// The number of members in the cluster.
         members: usize,
     },
-    /// All members together weigh less than a quorum must.
+    /// The total weight of all members is less than a quorum needs.
     InsufficientWeight {
         spec: QuorumSpec,
         /// The weight that a quorum needs.
@@ -184,7 +184,8 @@ impl QuorumSystem {
     fn disjoint_pair(&self) -> Option<(NodeSet, NodeSet)> {
         match (&self.phase2, &self.phase1) {
             (Family::Count(phase2), Family::Count(phase1)) => {
-                // Two counting quorums always intersect exactly if together they exceed the number of members.
+                // Two quorums defined by counts always intersect if and only if the sum of the counts exceeds the
+                // number of members.
                 let exceed = usize::from(*phase2) + usize::from(*phase1) > self.members.len();
                 assert!(exceed, "a phase 1 quorum misses a phase 2 quorum");
                 None
@@ -202,7 +203,8 @@ impl QuorumSystem {
         }
     }
 
-    /// Tests every split of the members: disjoint quorums exist only if some split has one on either side.
+    /// Tests every split of the members in two. Disjoint quorums exist only if some split has a Q2 on one side and a Q1
+    /// on the other.
     fn disjoint_split(&self) -> Option<(NodeSet, NodeSet)> {
         let is_pair =
             |(one, other): &(NodeSet, NodeSet)| self.has_phase2_quorum(*one) && self.has_phase1_quorum(*other);

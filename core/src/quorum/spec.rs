@@ -37,11 +37,11 @@ pub enum QuorumSpec {
     Fixed(i64),
     /// Members whose total weight reaches a threshold. A member of weight 0 stores the log but has no vote.
     Weighted {
-        /// By ascending member id.
+        /// The members' weights, in ascending order of member id.
         weights: Vec<u16>,
-        /// Least weight of a phase 2 quorum.
+        /// Minimum weight of a phase 2 quorum.
         phase2: u32,
-        /// Least weight of a phase 1 quorum.
+        /// Minimum weight of a phase 1 quorum.
         phase1: u32,
     },
     /// Members in rows and columns: a column is a phase 2 quorum, a row a phase 1 quorum.
@@ -61,7 +61,8 @@ pub enum QuorumSpec {
 }
 
 impl QuorumSpec {
-    /// Whether it gives each member a weight or a position, so that it does not fit a different membership.
+    /// Whether the specification gives each member a weight or a position, so that it does not fit a different
+    /// membership.
     pub fn describes_members(&self) -> bool {
         matches!(self, QuorumSpec::Weighted { .. } | QuorumSpec::Grid { .. } | QuorumSpec::Explicit { .. })
     }

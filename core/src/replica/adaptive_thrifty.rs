@@ -1,14 +1,14 @@
 //! Adaptive thrifty mode: measures whether it is faster to send a batch to a quorum only, instead of to every member.
 //!
 //! Asking every member protects a batch from a slow acceptor. The price is one message and one sync for each member
-//! that was not needed. If members have separate machines, that price is paid elsewhere, and the fastest answers win.
+//! that was not needed. If members have separate machines, those machines bear that cost, and the fastest answers win.
 //! If they share a disk, processors or an uplink, the unneeded members slow down the needed ones.
 //!
 //! So with `thrifty = auto` a leader uses one mode, and regularly tries the other: every [`PERIOD`] batches contain a
 //! *trial* of [`BLOCK`] batches. It compares the second half of the trial, when members that were left out before have
 //! caught up, with the second half of the block before it, which ran under the same load. With enough measurements, it
-//! switches to the other mode if that is clearly faster. A thrifty batch that was late has cost more than thousands of
-//! others gained: then the leader asks every member again, until new measurements favour the quorum.
+//! switches to the other mode if that is clearly faster. One late thrifty batch loses more time than thousands of
+//! others save. So after a late batch the leader asks every member again, until new measurements favour the quorum.
 //!
 //! # Why it is safe
 //! This file only affects which members are asked *first*. A late batch goes to every member.
@@ -21,7 +21,7 @@ const BLOCK: u64 = 32;
 const PERIOD: u64 = 16 * BLOCK;
 /// Samples of each mode needed for a comparison, so that a few outliers do not decide it.
 const SAMPLES_MIN: u64 = 128;
-/// The other mode must be faster by this fraction: one sixteenth.
+/// The other mode must be faster by at least `1 / MARGIN_DIVISOR` of the current mode's mean time.
 const MARGIN_DIVISOR: u64 = 16;
 /// A measurement is capped at this many times the baseline, because a pause of the whole machine says nothing about
 /// either mode.

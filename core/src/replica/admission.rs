@@ -3,16 +3,16 @@
 //!
 //! - *Flow control.* Commands leave within a [send window](crate::send_window). So under overload they wait here,
 //!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
-//! - *Admission by delay.* A command is refused if the queue before it needs more than half of its remaining time, or
+//! - *Admission by delay.* A command is refused if the queue ahead of it needs more than half of its remaining time, or
 //!   more than [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its time is refused
 //!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
 //! - *Urgent commands* keep sessions and leases alive. They leave first and outside the window, within a share for each
-//!   connection and a share of the window. Beyond the first share they are ordinary commands. A few small commands
-//!   bypass the queue too, so that a flood of large values does not keep a client from taking a lock.
+//!   connection and a share of the window. Beyond their connection's share they are ordinary commands. A few small
+//!   commands bypass the queue too, so that a flood of large values does not keep a client from taking a lock.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
-//! others (H15). Commands of one session may be executed in any order, so one may overtake another.
+//! other attempts (H15). Commands of one session may be executed in any order, so one may overtake another.
 
 use super::{
     forwarding::{self, origin_of},
@@ -36,17 +36,17 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// No more commands are queued beyond this many bytes: the limit on their number alone would not bound memory.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The largest send window in bytes. If a link narrows suddenly, a refresh of a lease waits for this much.
+/// The largest send window in bytes. If a link suddenly slows down, a lease refresh may wait behind this many bytes.
 const WINDOW_MAX: u64 = 8 << 20;
-/// The target delay of the window is a quarter of the election timeout, and at most this, because a refresh of a lease
-/// waits for the window before it.
+/// Upper bound on the send window's target delay, which is otherwise a quarter of the election timeout. It is bounded
+/// because a lease refresh waits behind the commands in the send window.
 const TARGET_MAX: Span = Span::millis(125);
 /// The longest expected delay in the queue, in election timeouts.
 const DELAY_MAX: u64 = 4;
 /// The commands of a client are not urgent while it has this many bytes of urgent ones in the queue.
 const URGENT_SHARE: usize = 16 << 10;
-/// A small command bypasses a congested queue whose commands are this many times as large, while fewer than
-/// [`BYPASS_MAX`] urgent ones wait.
+/// A small command bypasses a congested queue if the average queued command is this many times as large, and fewer than
+/// [`BYPASS_MAX`] urgent commands are waiting.
 const BYPASS_RATIO: usize = 16;
 const BYPASS_MAX: usize = 16;
 
@@ -78,7 +78,7 @@ impl Waiter {
         self.connection().is_some() && self.write() == command.write()
     }
 
-    /// The session and sequence number, if it waits for a write.
+    /// The session and sequence number, if the command is a write.
     #[inline]
     pub(super) fn write(&self) -> Option<RequestKey> {
         match *self {
@@ -123,7 +123,7 @@ impl Request {
         self.command.size_with(self.caller.borrowed())
     }
 
-    /// The longest expected delay with which it is admitted.
+    /// The longest expected queueing delay at which this request is still admitted.
     pub(super) fn delay_max(&self, now: Time, options: &Options) -> Span {
         Span(self.deadline.since(now).0 / 2).min(options.election_timeout.times(DELAY_MAX))
     }
@@ -133,7 +133,7 @@ impl Request {
 pub(super) struct Queued {
     pub(super) request: Request,
     arrived: Time,
-    /// Ascending in each queue.
+    /// The queue number. It increases from the front of each queue to the back.
     number: u64,
     /// The connection whose share of urgent commands it uses.
     share: Option<ConnectionId>,
@@ -150,7 +150,7 @@ impl Queued {
 pub(super) struct Room {
     commands: usize,
     bytes: usize,
-    /// The origin of its commands, once it has one: see [`origin_of`].
+    /// The origin of the batch's commands, set by the first command: see [`origin_of`].
     pub(super) origin: Option<Option<NodeId>>,
 }
 
@@ -171,7 +171,7 @@ impl Room {
     }
 }
 
-/// Maps requests to their queue numbers. It has no iterator, so the order of its table cannot leak.
+/// Maps requests to their queue numbers. It has no iterator, so no behaviour can depend on the hash table's order.
 #[derive(Clone, Default)]
 struct RequestNumbers(HashTable<(RequestKey, u64)>);
 
@@ -218,16 +218,17 @@ pub(super) struct Backlog {
     /// Bytes of the commands in both queues.
     bytes: usize,
     last_number: u64,
-    /// The number of each write, from its arrival until [`Backlog::finish`].
+    /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
     /// The pending registrations of this node's clients. Each retry would open another session.
     registrations: BTreeSet<(ConnectionId, RequestKey)>,
-    /// Until then the queue counts as congested even if it has drained, because refused commands are retried together.
+    /// Until this time the queue counts as congested even if it has drained, because refused commands are retried
+    /// together.
     overloaded_until: Time,
-    /// Bytes in `urgent`, by connection. A follower has limited its own clients.
+    /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     shares: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
-    /// Number and bytes of the urgent commands in flight, which the window does not count.
+    /// The number and byte count of each group of urgent commands in flight. The send window does not count them.
     urgent_flights: VecDeque<(u64, u64)>,
     urgent_in_flight: u64,
 }
@@ -269,7 +270,7 @@ impl Backlog {
         Time::earlier(self.urgent.front().map(|it| it.arrived), self.ordinary.front().map(|it| it.arrived))
     }
 
-    /// Whether the oldest ordinary command has waited longer than the target delay of the window.
+    /// Whether the oldest ordinary command has waited longer than the target delay of the send window.
     #[inline]
     pub(super) fn is_congested(&self, now: Time) -> bool {
         self.ordinary.front().is_some_and(|first| now.since(first.arrived) > self.window.target())
@@ -288,7 +289,8 @@ impl Backlog {
         self.has(request) || self.registrations.contains(&(connection, request))
     }
 
-    /// Gives the queue position of a write to its retry. Returns the waiter of the earlier one, if it is queued.
+    /// Gives the queue position of a write to its retry. Returns the waiter of the earlier attempt, if that is still
+    /// queued.
     pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
@@ -315,7 +317,7 @@ impl Backlog {
             && self.is_congested(turn.now)
             && size < WINDOW_MIN as usize
         {
-            // It will wait, and must not keep the whole buffer in which it was received.
+            // The command will wait, so copy its payload; otherwise it keeps the whole receive buffer allocated.
             *payload = Bytes::copy_from_slice(payload);
         }
         self.last_number += 1;
@@ -335,7 +337,8 @@ impl Backlog {
         queue.push_back(Queued { request, arrived: turn.now, number: self.last_number, share });
     }
 
-    /// Whether a command of `size` bytes is so small among the queued ones that it may bypass them at no cost.
+    /// Whether a command of `size` bytes is small enough, compared with the queued commands, to bypass them without
+    /// delaying them.
     #[inline]
     fn may_bypass(&self, now: Time, size: usize) -> bool {
         self.is_congested(now)
@@ -375,7 +378,7 @@ impl Backlog {
         (self.window.capacity() / 2).max(WINDOW_MIN)
     }
 
-    /// Whether the window has room for the next ordinary command. An empty window has room for any.
+    /// Whether the send window has room for the next ordinary command. An empty send window accepts any size.
     #[inline]
     pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
         let in_flight = self.window.in_flight();
@@ -383,7 +386,8 @@ impl Backlog {
         self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
 
-    /// The bytes at which a batch is full. Several batches share a window, so that links and disks work at once.
+    /// The size in bytes at which a batch is full. Several batches fit in the send window, so that links and disks work
+    /// in parallel.
     #[inline]
     fn batch_bytes(&self, options: &Options) -> usize {
         options.max_batch_bytes.min((self.window.capacity() / 4).max(WINDOW_MIN) as usize)
@@ -398,8 +402,8 @@ impl Backlog {
             || origin(self.ordinary.front()) != origin(self.ordinary.back())
     }
 
-    /// Passes urgent commands to `take`, as far as `room` and their share of the window permit. They are in flight
-    /// under `number`.
+    /// Passes urgent commands to `take`, as far as `room` and their share of the send window permit. They are recorded
+    /// as in flight under `number`.
     pub(super) fn take_urgent(
         &mut self,
         options: &Options,
@@ -420,8 +424,8 @@ impl Backlog {
         }
     }
 
-    /// Passes ordinary commands to `take`, as far as `room` and the window permit. They are in flight under `number`.
-    /// Returns their bytes.
+    /// Passes ordinary commands to `take`, as far as `room` and the send window permit. They are recorded as in flight
+    /// under `number`. Returns their total size in bytes.
     pub(super) fn take_ordinary(
         &mut self,
         turn: &mut Turn,
@@ -465,7 +469,7 @@ impl Backlog {
         }
     }
 
-    /// Forgets a command that has left, because its client gets an answer or is gone.
+    /// Forgets a command that has left the queue, because its client gets an answer or is gone.
     #[inline]
     pub(super) fn finish(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {
@@ -487,7 +491,7 @@ impl Backlog {
         }
     }
 
-    /// Refuses all expired commands. The first one may wait for the window for long, and hide others.
+    /// Refuses all expired commands, including those behind a first command that is still waiting for the send window.
     pub(super) fn expire(&mut self, turn: &mut Turn) {
         let (now, retry_after) = (turn.now, self.window.target());
         self.remove(|queued| queued.is_expired(now), |waiter| shed(turn, waiter, retry_after));
@@ -535,14 +539,14 @@ impl Backlog {
     }
 }
 
-/// Refuses a command for overload.
+/// Refuses a command because this node is overloaded.
 #[cold]
 pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
     refuse(turn, waiter, Refusal::Overloaded { retry_after });
     turn.note(Note::Shed);
 }
 
-/// Refuses a command to its client, or to the follower that forwarded it.
+/// Sends a refusal to the command's client, or to the follower that forwarded the command.
 pub(super) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
     match waiter {
         Waiter::Client { connection, request, .. } => {

@@ -3,7 +3,7 @@
 //! Clients that were answered together send their next requests together, but these arrive one by one. A batch cut at
 //! the first arrival takes one request and makes the others wait until it is durable. Then every other batch, with all
 //! its messages and a sync on every disk, would carry a handful of requests. So a leader waits a moment for the missing
-//! ones.
+//! requests.
 //!
 //! - A client is *missing* if its request was recently in progress and no new one has arrived. If none is missing, the
 //!   batch goes out at once. So a single client never waits, and neither do many clients whose requests are evenly
@@ -11,7 +11,7 @@
 //! - The *delay* is half the recent time from proposal to execution, and at most one millisecond. If the missing
 //!   clients do not come, the latency of a request grows by half; between distant members the cost is negligible.
 //!
-//! This file affects when a batch is proposed, never which one.
+//! This file affects when a batch is proposed, never which batch is proposed.
 
 use crate::time::{Span, Time};
 

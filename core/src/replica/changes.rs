@@ -1,16 +1,16 @@
 //! An operator's request to change the configuration, and the leader's checks of it.
 //!
 //! A leader refuses a change after which the cluster might become unavailable. Safety does not depend on that: a change
-//! that is committed anyway takes effect by the rules of [`super::epochs`], or has none.
+//! that is committed anyway takes effect by the rules of [`super::epochs`], or has no effect.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
 //! A follower that [forwards](super::forwarding) a client's writes also forwards its changes. The leader checks them
-//! like those of its own clients.
+//! like the changes that its own clients request.
 //! - *Duplicates.* The message names a view, and its leader takes each message once, by its nonce. Only that first copy
 //!   is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
 //! - *Loss, or another leader.* Without an answer in two election timeouts, or when it learns of another view, the
 //!   follower reports that the outcome is unknown. It never sends the message again.
-//! - *Delay.* A change names its epoch, so a late one has no effect after any other change.
+//! - *Delay.* A change names its epoch, so a delayed change has no effect once another change has been made.
 
 use super::{Replica, Role, leader::Leader, transfer::respond, turn::Turn};
 use crate::{
@@ -41,8 +41,8 @@ pub(super) struct SentChange {
 }
 
 impl Replica {
-    /// An operator asks for a change. If it is accepted, the leader proposes it next. Whether it takes effect shows in
-    /// the configuration. With `force`, the new quorums may depend on a new disk.
+    /// An operator asks for a change. If it is accepted, the leader proposes it next. The operator has to read the
+    /// configuration to see whether it took effect. With `force`, the new quorums may depend on a new disk.
     pub fn change_requested(
         &mut self,
         turn: &mut Turn,
@@ -120,7 +120,7 @@ impl Replica {
         Ok(())
     }
 
-    /// The next configuration, if the change is valid and the only one.
+    /// The configuration after the change, provided that the change is valid and no other change is in progress.
     fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
         let in_flight = (self.log.commit_index().next().0..=leader.window.last().0).map(Index);
         let is_changing = || in_flight.clone().any(|index| self.log.held(index).is_change());

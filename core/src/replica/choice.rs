@@ -2,7 +2,7 @@
 //!
 //! The rule for an index k is the one of *Paxos Made Simple* (P2c), extended to flexible quorums and to answers of
 //! members that have lost data:
-//! 1. If an answer knows k committed, that batch is the decision.
+//! 1. If an answer reports k as committed, that batch is the decision.
 //! 2. An `unknown(w, digest)` (a record of which only the header survived) counts as `accepted(w, batch)` if any answer
 //!    holds a batch with that digest.
 //! 3. Let u be the highest view in which any answer accepted something at k. Let M be the members that might hide an
@@ -10,9 +10,9 @@
 //!    those with an `unknown` above u, and those that have compacted k away, because they no longer report what they
 //!    accepted there. If M contains a phase 2 quorum, something above u may be chosen without any answer showing it:
 //!    wait. Otherwise nothing above u is chosen or ever will be, because every other member has promised. Propose u's
-//!    batch: a batch chosen in u or below is the same one, by induction over the views between. Propose a no-op only if
-//!    no view accepted anything and no member has compacted k away. Compacted means committed: if nothing was accepted
-//!    by the others, or M contains a phase 2 quorum, only a snapshot has the result.
+//!    batch: any batch chosen in u or below equals it, by induction over the views between. Propose a no-op only if no
+//!    view accepted anything and no member has compacted k away. Compacted means committed: if nothing was accepted by
+//!    the others, or M contains a phase 2 quorum, only a snapshot has the result.
 //!
 //! If k was known to be chosen when the candidacy began, u's batch is not only safe to propose, it is the chosen one.
 //! Proof: by then some phase 2 quorum A had durably accepted a batch b at k in one view v.
@@ -27,17 +27,18 @@
 //! The case matters because members that have compacted k away no longer vote for it.
 //!
 //! Answers may be of different ages. A promise binds from the moment it is answered, so an answer stays complete for
-//! the views below, and a later answer that knows an index committed only confirms the decision.
+//! all lower views, and a later answer that reports an index as committed only confirms the decision.
 //!
 //! # Omitted batches
-//! A promise may name a batch by its digest. The rule needs only views and digests, so it decides the same. The
+//! A promise may name a batch by its digest. The rule needs only views and digests, so the decision is the same. The
 //! candidate then fetches the one batch that was decided, unless it has it ([`super::omitted`]).
 //!
 //! # Disks that ignore syncs
-//! A disk that reports syncs which it does not perform may forget an acceptance, and nothing reveals it. That is
-//! survived if any two quorums of the phases also share a member with an honest disk. But the proof needs what that
-//! member has accepted, and it may have compacted k away. Members therefore report the digests of the last batches that
-//! they have compacted since their start. If such a digest is known, only a batch with that digest is the decision.
+//! A disk that reports syncs which it does not perform may forget an acceptance, and nothing reveals it. The cluster
+//! survives that if every phase 1 quorum and every phase 2 quorum also share a member with an honest disk. But the
+//! proof needs what that member has accepted, and it may have compacted k away. Members therefore report the digests of
+//! the last batches that they have compacted since their start. If such a digest is known, only a batch with that
+//! digest is the decision.
 
 use crate::{
     batch::Batch,
@@ -50,7 +51,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 /// The complete answer of one member to `Prepare`, collected from its chunks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// Everything below this index has arrived.
+    /// The member's entries below this index have all arrived.
     pub covered: Index,
     /// One past the last index at which the member holds anything.
     pub end: Index,
@@ -90,8 +91,8 @@ impl Decision {
     }
 }
 
-/// Decides index `k` from the complete answers. Everything up to `known` was chosen before `Prepare` left. `fetched`
-/// is a batch that an answer may have omitted there.
+/// Decides index `k` from the complete answers. Everything up to `known` was chosen before `Prepare` was sent.
+/// `fetched` is a batch fetched for `k`, which an answer may have named only by its digest.
 pub fn decide(
     k: Index,
     quorums: &QuorumSystem,
@@ -113,7 +114,8 @@ pub fn decide(
         let batch = batches.chain(fetched).find(|batch| batch.digest() == digest);
         batch.map_or_else(|| Decision::Fetch(digest, holders(digest)), |batch| decision(batch.clone()))
     };
-    // Rule 1. It also covers a member that knew the batch committed and lost its body, while another still holds it.
+    // Rule 1. It also covers a member that knew the batch to be committed but lost its body, if another member still
+    // holds the batch.
     for (_, entry) in &entries {
         if let (true, Some((_, digest))) = (entry.committed, entry.acceptance()) {
             return with_batch(Decision::Committed, digest);
@@ -138,10 +140,10 @@ pub fn decide(
             hiding = hiding.with(*node);
         }
     }
-    // An index that any member knows committed is chosen. It is never filled with a no-op.
+    // An index that any member reports as committed is chosen. It is never filled with a no-op.
     let chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
     let compacted = complete_answers().find(|(_, answer)| k <= answer.compacted_below).map(|(node, _)| *node);
-    // If a member knows the digest of the committed batch, and nobody holds that batch, every other one is wrong.
+    // If a member knows the digest of the committed batch, and nobody holds that batch, no other batch may be proposed.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
     let hides = is_lost || quorums.has_phase2_quorum(hiding);
     match highest {

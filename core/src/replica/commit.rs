@@ -10,11 +10,12 @@
 //!   or
 //! - a peer sends k as committed, or in a snapshot. That overrides every acceptance and is never overwritten (H5).
 //!
-//! A leader advertises a commit index only for what its own view knows committed, and none before the recovered range
-//! is committed. If a leader receives a committed batch that differs from its own proposal, or where it has proposed
-//! nothing, a later view has overtaken it, and it stops leading first (H1). If the batch equals its own proposal, its
-//! commit index stays correct no matter which view chose it: every replica that accepted in this leader's view at that
-//! index accepted that batch. Index exclusivity needs more: see [`super::proposing`].
+//! A leader advertises a commit index only for indexes known in its view to be committed, and advertises none before
+//! the recovered range is committed. If a leader receives a committed batch that differs from its own proposal, or at
+//! an index where it has proposed nothing, a later view has overtaken it, and it stops leading before it stores the
+//! batch (H1). If the batch equals its own proposal, its commit index stays correct no matter which view chose it:
+//! every replica that accepted in this leader's view at that index accepted that batch. Index exclusivity needs more:
+//! see [`super::proposing`].
 
 use super::{Replica, Role, log::Log, turn::Turn};
 use crate::{
@@ -49,12 +50,11 @@ pub(super) struct CommitTracker {
     view_commit_index: (View, Index),
     fetch: Option<Fetch>,
     counter: u64,
-    /// Distance around the ring of [`Replica::neighbour`] up to which members returned no entries since the last
-    /// progress.
+    /// Ring distance of the last member that returned no entries; zero after progress. See [`Replica::neighbour`].
     ring_position: u8,
     /// Members that are not asked first: they did not answer, or took long to report that they have nothing.
     silent: NodeSet,
-    /// When the first of them was added.
+    /// When the first member was added to `silent`.
     silent_since: Time,
     /// The fetch timeout, if longer than a retry interval. It is twice the time of the last answer, and
     /// doubles with each answer that came too late. Answers may be large and links slow: a replica that always asks
@@ -70,8 +70,8 @@ struct Fetch {
 }
 
 /// The log is incomplete: recovery could not identify every lost record, so any index may have held one. Repair ends
-/// when everything up to `until` is committed here. That is the commit index of a leader, asked for in this
-/// incarnation, plus one window.
+/// when everything up to `until` is committed here. `until` is one window above a leader's commit index, which a
+/// request of this incarnation has obtained.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Incomplete {
     until: Option<Index>,
@@ -93,7 +93,7 @@ impl CommitTracker {
     }
 
     /// Raises the request counter to at least `number`.
-    pub(super) fn number_from(&mut self, number: u64) {
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
 
@@ -156,13 +156,13 @@ impl Replica {
         let Some((batch, was_certain)) = self.log.commit(index) else { return };
         turn.note(Note::Committed { index, digest: batch.digest(), how });
         if !was_certain {
-            // This record may have been the lost one. A recorded commit index covers only records written after the
-            // loss.
+            // The lost record may have been this entry's, so the entry is journalled again. A recorded commit index
+            // covers only records written after the loss.
             turn.journal.append(Record::Committed { index, batch: batch.clone() });
         }
     }
 
-    /// Actions that may follow from a higher commit index.
+    /// Does the work that a higher commit index may have enabled.
     pub(super) fn after_commit(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
         if let Role::Leader(leader) = &mut self.role {
@@ -282,14 +282,14 @@ impl Replica {
             return;
         }
         let from = self.log.commit_index().next();
-        let to = self.fetchable(turn, self.commits.chosen.max(from));
+        let to = self.last_fetchable(turn, self.commits.chosen.max(from));
         if to < from {
             return;
         }
-        // The answer must not repeat a large batch that is here.
+        // The range ends before the first large batch that is already committed here, so that it is not sent again.
         let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
         let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_held).map_or(to, |at| Index(at - 1));
-        // The leader has to see whether a learner is up to date.
+        // A learner does not use the ring, because the leader has to see whether it is up to date.
         let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
         let peer = if uses_ring { self.neighbour(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
@@ -335,7 +335,7 @@ impl Replica {
         self.commits.silent.insert(node);
     }
 
-    /// Retries a fetch that has timed out, at another member.
+    /// Retries a fetch that has timed out, by asking another member.
     pub(super) fn retry_fetch(&mut self, turn: &mut Turn) {
         let last = self.commits.fetch.as_ref().map(|fetch| fetch.peer);
         let fetch_timeout = self.commits.fetch_timeout.max(self.retry_interval());
@@ -371,7 +371,7 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         if matches!(&self.role, Role::Leader(leader) if leader.committed_before(first)) {
-            self.links.lags(from, turn.now);
+            self.links.record_lag(from, turn.now);
         }
         if first <= self.log.base() {
             // The first index asked for is compacted away here, so only a snapshot helps.
@@ -454,9 +454,9 @@ impl Replica {
     // ---- Incomplete logs.
 
     /// Sets the index up to which an incomplete log must be committed to be repaired. `commit_index` is that of a
-    /// leader with an open window, asked for in this incarnation. Each lost record was proposed by that leader, or by a
-    /// leader of an earlier view whose commit index at the time lies within this leader's recovered range. So it is at
-    /// most one window above `commit_index`.
+    /// leader with an open window, obtained by a request of this incarnation. Each lost record was proposed by that
+    /// leader, or by a leader of an earlier view whose commit index at the time lies within this leader's recovered
+    /// range. So it is at most one window above `commit_index`.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete {
@@ -477,7 +477,7 @@ impl Replica {
     }
 
     /// The index up to which everything must be committed here to complete the repair of the log. An unreadable record
-    /// counts as well: if its batch was never chosen, only a new one at its index replaces it.
+    /// counts as well: if its batch was never chosen, only a new batch at its index replaces it.
     pub(super) fn incomplete_until(&self) -> Option<Index> {
         self.incomplete.as_ref().and_then(|incomplete| incomplete.until).max(self.log.last_unknown())
     }

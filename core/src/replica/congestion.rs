@@ -11,8 +11,8 @@
 //!
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
-//! because both need the acknowledgement of a numbered heartbeat. Bytes do not prove that their sender still leads or
-//! follows, so they count only for [`GRACE`] election timeouts after the last message that did.
+//! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
+//! or follows, so it counts as contact only for [`GRACE`] election timeouts after the last message that proved it.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -33,7 +33,7 @@ pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 pub(super) struct BulkTransfer {
     /// When bulk data last moved.
     moved: Time,
-    /// When the last probe was sent, until it is answered.
+    /// When the last probe was sent; `None` once it is answered.
     probed: Option<Time>,
     /// Answers to requests before this time have arrived, or are lost.
     drained: Time,
@@ -82,7 +82,7 @@ impl Replica {
         self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < recent)
     }
 
-    /// Whether the answer to a request sent at `requested_at` may be in flight. If so, a probe finds out.
+    /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
     pub(super) fn may_be_in_flight(&mut self, turn: &mut Turn, peer: NodeId, requested_at: Time) -> bool {
         let may_be = self.transfer(turn.now, peer).is_some_and(|transfer| transfer.drained <= requested_at);
         if may_be {
@@ -91,16 +91,16 @@ impl Replica {
         may_be
     }
 
-    /// The last chosen index whose batch is not in flight from the leader. If no missing batch is below it, a probe
-    /// finds a later one.
-    pub(super) fn fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
+    /// The last chosen index whose batch is not in flight from the leader. If no batch up to that index is missing,
+    /// sends a probe to learn a later such index.
+    pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.following.filter(|_| self.links.votes());
         let Some((leader, transfer)) = leader.and_then(|leader| Some((leader, self.transfer(turn.now, leader)?)))
         else {
             return chosen;
         };
         let delivered = transfer.delivered.min(chosen);
-        // Each `ProbeAck` calls this function again, so a probe must have a later index to ask about.
+        // Each `ProbeAck` calls this function again, so a probe is sent only if there is a later index to ask about.
         if delivered <= self.log.commit_index() && transfer.delivered < self.commits.chosen() {
             self.probe(turn, leader);
         }

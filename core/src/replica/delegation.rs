@@ -1,4 +1,5 @@
-//! Delegation of phase 2: another replica runs it for the leader (`Delegate`). Also the choice of peers to ask first.
+//! Delegation of phase 2: another replica runs it for the leader (`Delegate`). This module also chooses which peers are
+//! asked first.
 //!
 //! The leader proposes one batch for each (view, index). Running phase 2 means to send the batch to the acceptors and
 //! to count their answers. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
@@ -52,8 +53,8 @@ pub(super) struct Proposal {
     pub(super) commit_index: Index,
 }
 
-/// Proposals that this replica runs as a delegate for the leader of the promised view. At most as many as the widest
-/// window.
+/// Proposals that this replica runs as a delegate for the leader of the promised view. There are at most [`WINDOW_MAX`]
+/// of them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delegations {
     running: BTreeMap<Index, Delegation>,
@@ -140,7 +141,8 @@ impl Replica {
         }
     }
 
-    /// Whether a member is likely to answer. A leader judges by its acknowledgements, a delegate by the link alone.
+    /// Whether a member is likely to answer. A leader judges by the member's acknowledgements; a delegate judges only
+    /// by the link.
     pub(super) fn is_healthy(&self, now: Time, node: NodeId) -> bool {
         let is_responsive = match &self.role {
             Role::Leader(leader) => self.acked_recently(leader, now, node),
@@ -200,8 +202,9 @@ impl Replica {
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
     }
 
-    /// Whether followers forward more than this leader can commit. Their answers then wait behind their commands and
-    /// seem late. A leader that relied on a delegate or on a few acceptors would fall back to others for most batches.
+    /// Whether followers forward more than this leader can commit. The followers' acceptances then queue behind their
+    /// forwarded commands and seem late. A leader that relied on a delegate or on a few acceptors would fall back to
+    /// others for most batches.
     fn is_overloaded_by_forwards(&self, now: Time) -> bool {
         self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
@@ -218,7 +221,8 @@ impl Replica {
         if !quorums.has_phase2_quorum(quorum) {
             return self.others().difference(holders);
         }
-        // In a quorum system that does not just count, the last member added may make an earlier one superfluous.
+        // In a quorum system that depends on more than the number of members, the last member added may make an earlier
+        // one superfluous.
         for node in quorum.difference(holders).iter() {
             if quorums.has_phase2_quorum(quorum.without(node)) {
                 quorum = quorum.without(node);
@@ -258,7 +262,7 @@ impl Replica {
         self.learn_from_accept(turn, view, index, commit_index);
     }
 
-    /// Counts an acceptance of a proposal that runs here for the leader of `view`.
+    /// Counts an acceptance of a proposal that this replica runs as a delegate for the leader of `view`.
     pub(super) fn delegated_accepted(
         &mut self,
         turn: &mut Turn,
@@ -293,7 +297,7 @@ impl Replica {
         }
     }
 
-    /// Sends the batch of a proposal that runs here to a member that lacks it.
+    /// Sends the batch of a proposal delegated to this replica to a member that lacks the batch.
     pub(super) fn delegated_missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
         let running = self.delegations.running.get_mut(&index).filter(|_| view == self.promised);
         let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };
@@ -311,8 +315,8 @@ impl Replica {
         let (view, me, others) = (self.promised, self.me, self.others());
         let known = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
-        // Drops finished proposals. The leader knows everything up to its own commit index. It also learns without this
-        // replica of the batches that are already committed here.
+        // Drops finished proposals. The leader knows everything up to its own commit index. It does not need this
+        // delegate to learn about batches that are already committed here.
         running.retain(|index, running| {
             let held = log.at(*index).accepted.as_ref();
             *index > known && held.is_some_and(|(_, batch)| batch.digest() == running.digest)

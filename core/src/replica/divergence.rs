@@ -6,10 +6,10 @@
 //! index, and sends the newest with its heartbeat acknowledgements. The leader compares it with its own hash at that
 //! index.
 //!
-//! Two hashes do not show which one is wrong. A majority of the members does, regardless of the quorum system. A
-//! replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
+//! Two hashes do not show which replica is wrong. A majority of the members shows it, regardless of the quorum system.
+//! A replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
 //! counts toward that majority only if it agreed at that index or a later one, because it may have been damaged since
-//! an earlier one. A leader that can no longer have a majority on its side stops itself. With two members every
+//! an earlier index. A leader that can no longer have a majority on its side stops itself. With two members every
 //! difference stops the leader, because nothing shows which one should continue. The comparison decides nothing else,
 //! so late, lost and repeated reports do no harm; the next one comes with the next heartbeat.
 
@@ -89,7 +89,7 @@ impl Replica {
         }
     }
 
-    /// The leader reports that it and a majority had another state after `index`.
+    /// The leader reports that it and a majority had a different state than this replica after `index`.
     pub(super) fn divergence_reported(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
         if self.following != Some(from) || matches!(self.role, Role::Leader(_)) {
             return turn.ignore(Ignored::OldView);

@@ -15,7 +15,7 @@
 //!    Meanwhile the replica answers the old epoch until the last step begins, and no epoch during that step.
 //!    Afterwards it rejects the old epoch. So a replica that rejects an epoch can serve all of it, as committed.
 //! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier one is rejected like any
-//!    message of an old view. One of a later epoch is not processed. It only proves that everything up to b is
+//!    message of an old view. A message of a later epoch is not processed. It only proves that everything up to b is
 //!    committed, and the receiver fetches that. The latest `Prepare` is kept until the receiver has entered, because
 //!    the new epoch waits for its promise.
 //! 4. *The leader* broadcasts the commit index as soon as that reaches b, so that all enter together. It enters
@@ -24,9 +24,9 @@
 //!    that are not answered yet are confirmed again in the next epoch. Leases end with their epoch, both those held and
 //!    those granted.
 //! 6. *Disks.* An epoch names its members and the one disk that votes for each, and a disk votes only in an epoch that
-//!    names it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That one
-//!    enters like every other member, with everything before the epoch. [`super::links`] says why its votes are not
-//!    taken for those of an earlier disk with its id. A leader without a vote in the next epoch steps down.
+//!    names it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That disk
+//!    enters like every other member, holding everything before the epoch. [`super::links`] says why its votes are not
+//!    mistaken for those of an earlier disk with its id. A leader without a vote in the next epoch steps down.
 //! 7. *Leaving.* A disk that has lost its vote stops when the new voters can do without it: see [`super::learners`].
 //!
 //! # Why it is safe
@@ -34,8 +34,8 @@
 //!   voters that have entered the epoch vote on them, and these hold everything before it. So a candidate never decides
 //!   an index of an earlier epoch: it starts above its commit index, and a replica that has lost an older entry fetches
 //!   that before it campaigns.
-//! - *A new disk* has forgotten what the lost one accepted and promised. Both only matter in the old epoch, in which
-//!   the new disk does not vote. There the lost one counts as silent for ever, which quorums allow for.
+//! - *A new disk* has forgotten what the lost disk accepted and promised. Both only matter in the old epoch, in which
+//!   the new disk does not vote. There the lost disk counts as silent for ever, which quorums allow for.
 //! - *Crashes*: the identity alone says in which epoch a disk votes. A crash before it is durable leaves the disk in
 //!   the old epoch, where it enters again: nothing was promised in the new one. If power fails everywhere after that,
 //!   the second step tells the members that b is committed, although none may vote on it any more.
@@ -44,15 +44,16 @@
 //!   are not above b, and those up to b are committed already, so it can only propose the same batches.
 //! - *Reads at the old leader*: without delegates it is the first to know that b is committed, and stops answering
 //!   reads. With delegates, a read waits for the last proposed index. That is b if the new epoch is active, and there
-//!   rule 5 applies. A quorum read asks a phase 1 quorum of the reader's epoch. One of those that answer has accepted
-//!   b, so the read waits for b as well.
+//!   rule 5 applies. A quorum read asks a phase 1 quorum of the reader's epoch. One of the members that answer has
+//!   accepted b, so the read waits for b as well.
 //!
 //! # Why it is live
-//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If none has, none
-//! rejects the old epoch, and its voters finish it. There is one exception: the members that have entered all lose the
-//! same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of it. Then nobody can serve
-//! that entry as committed, and nobody can commit it again. With `all-in` a single member is enough for that, if it
-//! fails before it has told the others that the epoch is over. Nothing false is served, but the cluster is unavailable.
+//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
+//! entered, none rejects the old epoch, and its voters finish it. There is one exception: the members that have entered
+//! all lose the same entry of the old epoch to a damaged disk, and the others contain no phase 2 quorum of it. Then
+//! nobody can serve that entry as committed, and nobody can commit it again. With `all-in` a single member is enough to
+//! cause this, if it fails before it has told the others that the epoch is over. Nothing false is served, but the
+//! cluster is unavailable.
 
 use super::{
     Replica, Role,
@@ -79,7 +80,7 @@ pub(super) struct Epochs {
     pub(super) first: Index,
     /// Set while the end of the epoch is being recorded: the commit index in that record.
     recording: Option<Index>,
-    /// Whether the identity that enters the epoch is not durable yet.
+    /// Whether the identity that records the new epoch is still waiting to become durable.
     pub(super) entering: bool,
     /// Whether this disk had a vote in an earlier epoch and has none now.
     pub(super) is_removed: bool,
@@ -160,7 +161,7 @@ impl Replica {
 
     // ---- Entering the next epoch.
 
-    /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it has. Called
+    /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is answered.
     pub(super) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
         if self.epochs.recording.is_some() || !self.epoch_is_over() || !self.is_running() {
@@ -194,7 +195,7 @@ impl Replica {
         let is_removed = had_vote && !self.links.votes();
         (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
         let opening = View::first_of(epoch);
-        // If another member has campaigned in that epoch, this one has not led the last view of the old one.
+        // If another member has campaigned in that epoch, this member was not the last leader of the old epoch.
         let campaigns =
             matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= opening;
         let view = if campaigns { View { round: opening.round + 1, node: self.me } } else { opening };
@@ -208,7 +209,7 @@ impl Replica {
         {
             turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
             self.abort_requested_transfer(turn);
-            // Requests that wait keep their clients.
+            // Waiting requests stay queued; their clients are not refused.
             self.campaign(turn, view);
         } else {
             self.bind(turn, view);
@@ -217,14 +218,14 @@ impl Replica {
     }
 
     /// Puts the epoch into the high bits of this replica's request numbers. In an earlier epoch another disk may have
-    /// sent requests under the same member id and incarnation, and a late answer must not be taken for one to this
-    /// disk.
+    /// sent requests under the same member id and incarnation, and a late answer must not be mistaken for an answer to
+    /// this disk.
     pub(super) fn rebase_request_numbers(&mut self) {
         let first = u64::from(self.epoch().0) << REQUEST_NUMBER_BITS;
-        self.commits.number_from(first);
-        self.quorum_reads.number_from(first);
-        self.index_requests.number_from(first);
-        self.forwards.number_from(first);
+        self.commits.raise_counter_to(first);
+        self.quorum_reads.raise_counter_to(first);
+        self.index_requests.raise_counter_to(first);
+        self.forwards.raise_counter_to(first);
     }
 
     /// The new epoch is durable: this replica votes in it from now on.
@@ -263,7 +264,8 @@ impl Replica {
         self.links.votes() && self.links.is_verified(from) || message.concerns_commits()
     }
 
-    /// Handles a message of a later epoch, or one on a link where an end has no vote. Both may raise the commit index.
+    /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Both may raise the commit
+    /// index.
     #[cold]
     pub(super) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if self.is_ahead(message) {
@@ -295,7 +297,8 @@ impl Replica {
         self.fetch_if_missing(turn, peer);
     }
 
-    /// Handles a message on a link where an end has no vote. A replica without a vote learns the commit index from it.
+    /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
+    /// it.
     fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
         if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {

@@ -8,12 +8,12 @@
 //! member, and a user of HTTP need not know which member leads. The option decides only whether an arriving command is
 //! refused or forwarded. Everything after that is the same, and equally safe.
 //!
-//! Commands wait in a [backlog](super::admission) as they do at the leader, so a narrow link to the leader builds no
+//! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader builds no
 //! hidden queue in which requests time out. Urgent commands travel in messages of their own, which overtake the others.
 //!
 //! # Why clients get correct outcomes
-//! A `Forward` names a view, and the leader of that view takes each one at most once. So a command that this leader
-//! refuses for overload is *not done*: no other copy of the message can queue it.
+//! A `Forward` names a view, and the leader of that view processes each `Forward` at most once. So a command that this
+//! leader refuses for overload is *not done*: no other copy of the message can queue it.
 //!
 //! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
 //! when the leader does not take the message, when no index is reported or nothing is executed there in time, when this
@@ -53,7 +53,7 @@ pub(super) struct Forwards {
     sent: BTreeMap<u64, SentForward>,
     /// Commands with an index, by that index.
     proposed: BTreeMap<Index, ProposedForward>,
-    /// Number of waiting clients in `sent` and `placed`.
+    /// Number of waiting clients in `sent` and `proposed`.
     waiting: usize,
     /// Everything up to here has been executed.
     applied: Index,
@@ -73,7 +73,7 @@ struct SentForward {
 #[derive(Clone, Debug)]
 struct ProposedForward {
     digest: Digest,
-    /// When its index was reported first.
+    /// When the leader first reported this index.
     at: Time,
     /// Position in the batch, and the client that waits.
     waiters: Vec<(usize, Waiter)>,
@@ -86,7 +86,7 @@ impl Forwards {
     }
 
     /// Raises the message counter to at least `number`.
-    pub(super) fn number_from(&mut self, number: u64) {
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
 
@@ -139,7 +139,8 @@ impl Forwards {
         self.backlog.finish(waiter);
     }
 
-    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced it, so its results are unknown.
+    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
+    /// are unknown.
     pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         self.applied = self.applied.max(index);
         for waiter in self.remove(|_, _, proposed| proposed.is_some_and(|proposed| proposed <= index)) {
@@ -164,7 +165,8 @@ impl Forwards {
         self.backlog = Backlog::new(options);
     }
 
-    /// Takes message `number` out of the window. An urgent one says nothing about those that it has overtaken.
+    /// Removes message `number` from the send window. Acknowledging an urgent message does not acknowledge the ordinary
+    /// messages that it has overtaken.
     fn acknowledge(&mut self, now: Time, number: u64, is_urgent: bool) {
         if is_urgent { self.backlog.acknowledge_urgent(number) } else { self.backlog.acknowledge(now, number) }
     }
@@ -187,7 +189,7 @@ impl Replica {
         leader.filter(|leader| self.links.is_verified(*leader))
     }
 
-    /// Queues a command for the leader. Returns it if this replica does not forward.
+    /// Queues a command for the leader. Returns the request if this replica does not forward.
     pub(super) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
         let forwards = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
         if !forwards || self.forwards_to().is_none() {
@@ -209,7 +211,7 @@ impl Replica {
         None
     }
 
-    /// Sends the commands that have arrived, as far as the window permits.
+    /// Sends the commands that have arrived, as far as the send window permits.
     pub(super) fn forward_gathered(&mut self, turn: &mut Turn) {
         if self.forwards.is_idle() {
             return;
@@ -247,8 +249,8 @@ impl Replica {
     }
 
     /// Times out commands for which the leader reported no index in time, or whose batch was not executed here in time:
-    /// this replica may hear the leader and still be unable to fetch that batch. While bulk data moves, they probably
-    /// wait behind it, and a retry would only add to it.
+    /// this replica may hear the leader and still be unable to fetch that batch. While bulk data moves, the commands
+    /// probably wait behind it, and a retry would only add load.
     pub(super) fn retry_forwards(&mut self, turn: &mut Turn) {
         if self.forwards.is_idle() {
             return;
@@ -268,7 +270,7 @@ impl Replica {
         while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             forwards.acknowledge(now, number, sent.is_urgent);
-            // The leader does not answer. Queued commands would each wait as long again, one window after the other.
+            // The leader does not answer. Queued commands would each wait as long again, one send window after another.
             forwards.backlog.refuse_all(turn, leader);
         }
     }
@@ -306,8 +308,8 @@ impl Replica {
                     .extend(waiters.iter().map(|(position, waiter)| (at as usize + position, *waiter)));
             }
         }
-        // Refused, proposed at an index with another batch, or executed here before its index was known. In the last
-        // case the reply is no longer here, but the session remembers it.
+        // The commands were refused, or proposed at an index that has another batch, or executed here before its index
+        // was known. In the last case the reply is no longer here, but the session remembers it.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
             _ => Refusal::Deposed { leader },
@@ -424,7 +426,7 @@ pub(super) fn report_refusal(
     }
 }
 
-/// The follower that forwarded the command, if batches of different origins must be kept apart.
+/// The follower that forwarded the command, if commands from different followers must go into separate batches.
 pub(super) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
     match options.delegate {
         Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),

@@ -6,13 +6,14 @@
 //!
 //! - *Round trip*: the estimate rises at once to a slower answer, and falls by an eighth with each faster one. So a
 //!   member that was slow a moment ago is not trusted after one good answer, and the choice of members does not flap.
-//!   An unanswered heartbeat counts with the time since it was sent, so a silent member is known to be slow.
-//! - *Lag*: how many times slower than the fastest member, as a power of two. Smaller differences, and those below a
-//!   small part of a heartbeat, count as none. A delay that hits all members alike, such as a pause of the leader,
-//!   favours none of them.
+//!   For an unanswered heartbeat, the time since it was sent counts as the round trip, so a silent member is known to
+//!   be slow.
+//! - *Lag*: how many times slower a member is than the fastest one, as a power of two. Smaller differences, and those
+//!   below a small part of a heartbeat, count as none. A delay that hits all members alike, such as a pause of the
+//!   leader, favours none of them.
 //! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that was asked and was late comes
-//!   last for a while, and for twice as long each time that it is late again soon after. The next batch sent to it is
-//!   the next test.
+//!   last for a while, and for twice as long each time that it is late again soon after. The next batch sent to it
+//!   tests it again.
 //! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
 //!   batches, and between one and two heartbeats. A late batch is recorded with the time it has taken so far. If only
 //!   batches chosen in time were recorded, a cluster that became slower as a whole would find every batch late for
@@ -33,9 +34,9 @@ use alloc::collections::BTreeMap;
 
 /// The lag of a suspected member, above every measured one.
 pub(super) const SUSPECTED: u32 = u32::MAX;
-/// An estimate falls by this fraction (one eighth) with each faster answer.
+/// An estimate falls by `1 / DECAY` of its value with each faster answer.
 const DECAY: u64 = 8;
-/// Round trips that differ by less than this fraction of a heartbeat count as equal.
+/// Round trips that differ by less than `1 / NOISE` of a heartbeat interval count as equal.
 const NOISE: u64 = 32;
 /// Duration of a first suspicion, in election timeouts.
 const SUSPICION_TIMEOUTS: u64 = 2;
@@ -83,7 +84,7 @@ impl PeerLatency {
         if let Some((oldest, at)) = member.unacked.take_if(|(oldest, _)| *oldest <= round)
             && oldest == round
         {
-            member.round_trip = Some(updated(member.round_trip, now.since(at)));
+            member.round_trip = Some(updated_estimate(member.round_trip, now.since(at)));
         }
     }
 
@@ -121,7 +122,7 @@ impl PeerLatency {
 
     /// Records that a batch was chosen `span` after it was first sent.
     pub(super) fn chosen_within(&mut self, span: Span) {
-        self.batch_latency = Some(updated(self.batch_latency, span));
+        self.batch_latency = Some(updated_estimate(self.batch_latency, span));
     }
 
     /// Records that a batch was not chosen within `span`.
@@ -137,7 +138,7 @@ impl PeerLatency {
 }
 
 /// The estimate `known` after one more measurement.
-fn updated(known: Option<Span>, measured: Span) -> Span {
+fn updated_estimate(known: Option<Span>, measured: Span) -> Span {
     known.map_or(measured, |known| measured.max(Span(known.0 - known.0 / DECAY)))
 }
 

@@ -52,7 +52,8 @@ pub(super) struct Leader {
     pub(super) round: u64,
     pub(super) acks: BTreeMap<NodeId, Ack>,
     pub(super) inflights: BTreeMap<NodeId, Inflights>,
-    /// The latest `Forward` of each follower, for ordinary commands, and for urgent ones and changes.
+    /// The nonce of each follower's latest forwarded message. The key's flag is false for ordinary commands, and true
+    /// for urgent commands and changes.
     pub(super) forwarded: BTreeMap<(NodeId, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options give a choice of peers to ask.
     pub(super) latency: PeerLatency,
@@ -62,14 +63,15 @@ pub(super) struct Leader {
     pub(super) delegated: u64,
     /// The rest of the recovered range, still to be proposed or kept.
     pub(super) plan: VecDeque<(Index, Decision)>,
-    /// Up to here an earlier leader may have made proposals that no answer reported. No-ops are proposed first.
+    /// Up to here an earlier leader may have made proposals that no answer reported. These indexes are filled with
+    /// no-ops first.
     pub(super) gap_until: Index,
     pub(super) lease: LeaderLease,
     /// Some replica needs everything up to here committed to complete the repair of its log.
     pub(super) fill_until: Index,
     /// Set while this leader's disk stalls and the others cannot commit without it: it takes no commands.
     pub(super) stalls: bool,
-    /// The start of a restored cluster, to be proposed before the window opens.
+    /// The batch that starts a restored cluster, to be proposed before the window opens.
     pub(super) start: Option<Batch>,
     /// A change of the configuration, to be proposed next.
     pub(super) change: Option<Batch>,
@@ -125,7 +127,7 @@ impl Leader {
         }
     }
 
-    /// Remembers the commit index, unless the last sample is younger than `least`.
+    /// Remembers the commit index, unless the last sample is more recent than `least`.
     pub(super) fn sample(&mut self, commit_index: Index, now: Time, least: Span) {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= least) {
@@ -171,8 +173,8 @@ impl Leader {
         }
     }
 
-    /// Whether to let queued requests gather. The last proposal is still being synced to this disk, a later one would
-    /// not be durable any sooner, and peers have not chosen it without this disk.
+    /// Whether to let queued requests gather. True while the last proposal is still being synced to this disk and the
+    /// peers have not chosen it without this disk. A batch proposed now would not be durable any sooner.
     pub(super) fn is_gathering(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))

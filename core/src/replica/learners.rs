@@ -1,4 +1,5 @@
-//! Learners: disks of the cluster without a vote (`Standing`). A learner is new and waits for a vote, or was removed.
+//! Learners: disks of the cluster without a vote (`Standing`). A learner is either a new disk that waits for a vote, or
+//! a removed disk.
 //!
 //! Both ends of a link to a learner periodically send their [`PeerStatus`]. So a learner learns the latest epoch and
 //! commit index from any member, even if it does not know the leader's address yet, and the leader knows which learners
@@ -7,16 +8,17 @@
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of its epoch
 //! is committed. A phase 2 quorum of the new voters has accepted that entry, so each of them has entered the epoch and
-//! holds everything before it. Earlier, the removed disks might be the only ones that can finish the old epoch. Every
-//! leader proposes that entry, even without clients.
+//! holds everything before it. Until then, the removed disks might be the only ones that can finish the old epoch.
+//! Every leader proposes that entry, even without clients.
 //!
 //! A disk that is about to stop must not get a vote again, because that vote would be missing. So a leader gives a vote
 //! only to a disk that has reported, in the leader's epoch, that it waits for one. A removed disk never reports that:
 //! its identity records the removal together with the epoch.
 //!
 //! # Why lost, late and repeated reports do no harm
-//! An epoch and a commit index stay true for ever. A report names its disk, so it is not taken for that of another disk
-//! with the same id. A late report can only delay a change, or make a leader think that a learner has just responded.
+//! An epoch and a commit index stay true for ever. A report names its disk, so it is not mistaken for a report of
+//! another disk with the same id. A late report can only delay a change, or make a leader think that a learner has just
+//! responded.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -63,7 +65,7 @@ impl Replica {
         let advances = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind = matches!(&self.role, Role::Leader(it) if it.committed_before(status.commit_index.next()));
         if status.wants_vote && advances && is_behind {
-            self.links.lags(from, turn.now);
+            self.links.record_lag(from, turn.now);
         }
         self.links.record(from, status, turn.now);
     }
@@ -72,7 +74,7 @@ impl Replica {
     #[inline]
     pub(super) fn has_lagging_learner(&self, now: Time) -> bool {
         let recent = now - self.options.election_timeout.times(LAG_MEMORY);
-        self.links.learner_ids().iter().any(|id| self.links.lagged(id) > recent)
+        self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
     }
 
     /// Stops a removed member an election timeout after the new voters can do without it. Meanwhile it refers its
@@ -104,7 +106,7 @@ impl Replica {
             (id, RosterDisk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
-            // Without its first report, its addresses are not known.
+            // A learner's addresses are unknown until its first report.
             let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote)?;
             let (silent, commit_index) = (Some(now.since(at)), Some(status.commit_index));
             Some((id, RosterDisk { nonce, addresses: status.addresses.clone(), silent, commit_index }))

@@ -44,9 +44,10 @@
 //!   still shows at least the state that it had to show when the lease covered it. A suspended follower counts from
 //!   when it read its clock, which is after the round was sent.
 //! - *Late, lost and repeated messages*: acknowledgements name view and round, and a round's time is the time of its
-//!   sending. A heartbeat received late or twice binds for longer than necessary.
+//!   sending. A heartbeat received late or twice only binds the member for longer than necessary.
 //! - *A leader that moves to a higher view* does not lead until a phase 1 quorum has promised the new view, and it
-//!   relies on nothing granted to the old one. Its followers are not bound against it, because the grant names it.
+//!   relies on nothing granted to the old one. Its followers may promise the new view, because their grants name the
+//!   same leader.
 //! - *A leader that installs a snapshot*, or is overtaken, steps down first. Reads that its lease has confirmed, and
 //!   that still wait for their index, are then refused with the others.
 //! - *Quorum reads* ask a phase 1 quorum. They need no lease, and no lease hinders them. A quorum read that falls back
@@ -55,9 +56,9 @@
 //!   reading may be ahead of the clock, by less than a message takes.
 //!
 //! # What it costs
-//! After a leader dies, no other is elected before its lease is over, nor within a lease's duration after the start of
-//! a member that is needed. A leadership transfer costs nothing more: a member that misses the release answers the
-//! successor's repeated `Prepare` once its grant is over.
+//! After a leader dies, no other is elected before its lease is over, nor within a lease's duration after a member
+//! needed for the election has started. A leadership transfer costs nothing more: a member that misses the release
+//! answers the successor's repeated `Prepare` once its grant is over.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -73,8 +74,8 @@ const ROUNDS_MAX: usize = 64;
 /// The lease that this member has granted.
 #[derive(Clone, Debug)]
 pub(super) struct Grants {
-    /// When this incarnation started. The grants of earlier ones are unknown. `None` once it has entered a new epoch,
-    /// in which no earlier incarnation has granted anything.
+    /// When this incarnation started. The grants of earlier incarnations are unknown. `None` once the member has
+    /// entered a new epoch, in which no earlier incarnation has granted anything.
     opened: Option<Time>,
     /// The leader of the last heartbeat received, and when.
     last: Option<(NodeId, Time)>,
@@ -118,8 +119,8 @@ impl LeaderLease {
         }
     }
 
-    /// Renews the lease by the rounds that a quorum has acknowledged by now. A member that acknowledged one round
-    /// counts for all earlier ones.
+    /// Renews the lease from the latest round that a quorum has acknowledged by now. A member that acknowledged one
+    /// round counts for all earlier ones.
     pub(super) fn acknowledged(&mut self, by_quorum: impl Fn(u64) -> bool) {
         while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| by_quorum(*round)) {
             self.since = Some(sent);
@@ -136,7 +137,7 @@ impl Replica {
     }
 
     /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
-    pub(super) fn leased(&self, turn: &mut Turn) -> Option<Index> {
+    pub(super) fn lease_read_index(&self, turn: &mut Turn) -> Option<Index> {
         let (Role::Leader(leader), Some(lease)) = (&self.role, self.configuration.lease()) else {
             return None;
         };

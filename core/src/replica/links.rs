@@ -15,21 +15,21 @@
 //! [`View::ZERO`] was made by a complete node, and a node without one has not voted yet.
 //!
 //! # Disks without a vote
-//! In each epoch one disk votes for each member: at first the one that took part in the bootstrap, later the one that a
-//! change names. A disk of the same cluster without a vote is a *learner*: a new one that has joined, with the id of a
-//! lost disk or with any other, or one that was removed. A new one knows the bootstrap, which an emptied directory does
-//! not. It follows the log and serves it ([`super::learners`]). A link belongs to the disk that sent `Hello` on it
-//! last, and its votes count only if that disk votes.
+//! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
+//! a change names. A disk of the same cluster without a vote is a *learner*: a new disk that has joined, under the id
+//! of a lost disk or any other id, or a disk that was removed. A new disk knows the bootstrap, which an emptied
+//! directory does not. A learner follows the log and serves it ([`super::learners`]). A link belongs to the disk that
+//! sent `Hello` on it last, and its votes count only if that disk votes.
 //!
 //! # Why a vote cannot be mistaken for one of another disk
 //! - *Within an epoch* a member id means one disk. Other disks send no votes in that epoch, because each disk knows the
 //!   configuration of its own epoch, and enters an epoch only with the configuration that the log names.
 //! - *Across epochs* promises, acceptances and acknowledgements name their view, and so the epoch. Answers without a
-//!   view name their request. Requests are numbered by epoch, so no late answer to the old disk answers one of the
-//!   new disk ([`Replica::rebase_request_numbers`]).
+//!   view name their request. Requests are numbered by epoch, so no late answer to the old disk matches a request of
+//!   the new disk ([`Replica::rebase_request_numbers`]).
 //! - *Both ends* judge by their own epoch. If they differ, the one that is behind learns of a later view, and catches
 //!   up before it votes again.
-//! - *A late `Hello`* of the old disk may make a link seem to be that disk's. Then votes of the new one are ignored
+//! - *A late `Hello`* of the old disk may make a link seem to be that disk's. Then votes of the new disk are ignored
 //!   until the next handshake, and nothing is counted that was not sent.
 
 use super::{
@@ -69,13 +69,13 @@ pub(super) struct Links {
     agreed: NodeSet,
     /// Whether this disk votes for its member in the present epoch.
     votes: bool,
-    /// Members with a link that is up and whose `Hello` was accepted, if the disk there votes.
+    /// Members whose voting disk is connected and has sent an accepted `Hello`.
     verified: NodeSet,
     /// Connected disks without a vote whose `Hello` was accepted.
     learners: NodeSet,
     up: NodeSet,
     members: NodeSet,
-    /// By id, up to the highest one that has been a member or has sent `Hello`.
+    /// Indexed by node id, up to the highest id that has been a member or has sent `Hello`.
     peers: Vec<Peer>,
 }
 
@@ -93,7 +93,8 @@ struct Peer {
     left: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
-    /// How it was started, if it has sent that. Kept when the member goes down, because operators need it then.
+    /// How the peer was started, if it has reported that. Kept when the member goes down, because operators need it
+    /// then.
     launch: Option<Box<Launch>>,
     /// The latest report of the disk on the link, and when it arrived.
     status: Option<(Box<PeerStatus>, Time)>,
@@ -112,7 +113,7 @@ static UNKNOWN: Peer = Peer {
 };
 
 impl Links {
-    /// The links of a disk that votes in the epoch of `epoch_config`, or waits there for a vote.
+    /// The links of a disk that votes in the epoch of `epoch_config`, or waits to get a vote.
     pub(super) fn new(config: &NodeConfig, identity: &Identity, epoch_config: &EpochConfiguration) -> Self {
         let members = epoch_config.configuration.quorums().members();
         let mut links = Self {
@@ -151,7 +152,7 @@ impl Links {
         self.verified.contains(peer)
     }
 
-    /// The members whose disk votes, and has a link to this node.
+    /// The members whose voting disk has a link to this node.
     pub(super) fn verified(&self) -> NodeSet {
         self.verified
     }
@@ -166,7 +167,7 @@ impl Links {
         self.verified.union(self.learners)
     }
 
-    /// The disk that votes for each member, in their order. Empty until all are known.
+    /// The disk that votes for each member, in member order. Empty until all disks are known.
     pub(super) fn disks(&self) -> Vec<DiskNonce> {
         self.members.iter().map(|id| self.voter(id)).collect::<Option<_>>().unwrap_or_default()
     }
@@ -192,12 +193,12 @@ impl Links {
     }
 
     /// Records that a peer asked for old entries, so its disk is not up to date.
-    pub(super) fn lags(&mut self, peer: NodeId, now: Time) {
+    pub(super) fn record_lag(&mut self, peer: NodeId, now: Time) {
         self.peer_mut(peer).lagged = now;
     }
 
     /// When the disk on the link last fetched old entries, or connected.
-    pub(super) fn lagged(&self, peer: NodeId) -> Time {
+    pub(super) fn lagged_at(&self, peer: NodeId) -> Time {
         self.peer(peer).lagged
     }
 
@@ -206,7 +207,7 @@ impl Links {
         self.peer(id).left
     }
 
-    /// Stores a report, unless it is a late one of another disk.
+    /// Stores a status report, unless it is a late report from a disk that is no longer on this link.
     pub(super) fn record(&mut self, from: NodeId, status: Box<PeerStatus>, now: Time) {
         let peer = self.peer_mut(from);
         if peer.linked == Some(status.disk) {
@@ -220,7 +221,8 @@ impl Links {
         status.as_ref().filter(|(status, _)| Some(status.disk) == *linked).map(|(it, at)| (&**it, *at))
     }
 
-    /// Enters an epoch in which `disks` vote for `members`. Without disks, both stay the same.
+    /// Enters an epoch in which `disks` vote for `members`. If `disks` is empty, the members and their disks stay the
+    /// same.
     pub(super) fn enter(&mut self, members: NodeSet, disks: &[DiskNonce]) {
         if disks.is_empty() {
             return;
@@ -269,8 +271,8 @@ impl Links {
         is_new
     }
 
-    /// `peer` sent a message that the disk known for its link cannot have sent: a delayed `Hello` was taken for a new
-    /// one. The link is unverified until the peer answers another `Hello`.
+    /// `peer` sent a message that the disk known for its link cannot have sent: a delayed `Hello` was mistaken for a
+    /// current one. The link is unverified until the peer answers another `Hello`.
     pub(super) fn unverify(&mut self, peer: NodeId) {
         self.peer_mut(peer).linked = None;
         self.classify(peer);
@@ -284,7 +286,7 @@ impl Links {
         self.unverify(peer);
     }
 
-    /// Whether this is a disk of the cluster that does not vote for the member.
+    /// Whether `hello` comes from a disk of this cluster that is not the voting disk of member `from`.
     fn is_learner(&self, from: NodeId, hello: &Hello) -> bool {
         let joined = self.bootstrap.is_some() && hello.bootstrapped.is_some();
         joined && self.peer(from).voter != Some(hello.nonce)
@@ -339,7 +341,7 @@ impl Links {
 
     /// The reason to refuse `hello`, if there is one.
     ///
-    /// `rules` are the level of the cluster, the present epoch, and the time since which the disk that
+    /// The last argument holds the level of the cluster, the present epoch, and the time since which the disk that
     /// votes for the member must have been gone for another one to replace it.
     fn link_refusal(
         &self,
@@ -409,8 +411,8 @@ impl Replica {
     /// Repeats `Hello` on links whose peer has not answered.
     pub(super) fn retry_hello(&mut self, turn: &mut Turn) {
         let silent = self.links.up.difference(self.links.known());
-        // A peer may have taken a delayed `Hello` of the old disk for a new one. Votes would show that, but a learner
-        // sends none.
+        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. Votes would reveal the mistake,
+        // but a learner sends none.
         let targets = if self.is_running() && self.links.votes() { silent } else { self.links.up };
         if !targets.is_empty() {
             self.send_hello(turn, targets, true);
@@ -455,7 +457,7 @@ impl Replica {
             turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
         }
         if is_learner {
-            // It has not taken part in the bootstrap.
+            // A learner has not taken part in the bootstrap.
         } else if hello.bootstrapped.is_some() {
             self.bootstrap(turn, hello.bootstrapped.clone());
             self.links.agreed.insert(from);
@@ -466,13 +468,14 @@ impl Replica {
         if hello.answer {
             self.send_hello(turn, NodeSet::only(from), false);
         }
-        // The peer has this node's Hello by now: its own was the answer to it, or has just been answered.
+        // The peer has this node's Hello by now: the peer's Hello either answered it, or has just been answered.
         if is_new && let Some(launch) = &self.options.launch {
             turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
         }
     }
 
-    /// Stores how a peer was started. The protocol does not depend on it, so a lost message only costs some advice.
+    /// Stores how a peer was started. The protocol does not depend on it, so a lost message only means that operators
+    /// miss some advice.
     pub(super) fn launched(&mut self, turn: &mut Turn, from: NodeId, launch: Box<Launch>) {
         if !launch.is_printable() {
             return turn.ignore(Ignored::OutOfRange);
@@ -540,7 +543,7 @@ impl Replica {
         // setting.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
-            // If this disk knows the bootstrap by now, the refusal answers a `Hello` from before that.
+            // If this disk knows the bootstrap by now, the refusal answers a `Hello` that was sent before it knew.
             LinkRefusal::Disk => !self.links.bootstrapped,
             // The sender may not have heard yet that this disk has replaced the other one.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),

@@ -25,8 +25,8 @@ use core::mem;
 /// How far beyond its last entry a replica stores anything. A replica that is further behind fetches first.
 pub const GAP_MAX: u64 = 1 << 16;
 
-/// How much larger a gap between recovered entries may be after unidentified losses: the number of records in the
-/// largest segment. A directory that lost more is of no use to its cluster.
+/// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of
+/// records in the largest segment. A directory that lost more is of no use to its cluster.
 const LOST_MAX: u64 = 1 << 24;
 
 /// Two consecutive indexes in a journal that are further apart than any replica writes them.
@@ -83,7 +83,8 @@ pub struct Acceptance {
     pub recorded: bool,
     /// Whether it restored a lost batch.
     pub repaired: bool,
-    /// Whether the batch is thereby known to be committed: this replica had known that before it lost the body.
+    /// Whether the batch is thereby known to be committed: this replica knew the batch to be committed before it lost
+    /// the body.
     pub committed: bool,
 }
 
@@ -93,7 +94,7 @@ pub struct Log {
     /// The index of the first entry: one above the base.
     first: Index,
     /// The digests of the last batches that were compacted away, at most a window of them. A candidate that still lacks
-    /// them compares what it has accepted there. See [`choice`](super::choice).
+    /// them compares them with what it has accepted at those indexes. See [`choice`](super::choice).
     compacted: VecDeque<Digest>,
     entries: VecDeque<LogEntry>,
     commit_index: Index,
@@ -221,7 +222,7 @@ impl Log {
         index > Index::ZERO && index.0 <= self.last().0.saturating_add(GAP_MAX)
     }
 
-    /// The batch accepted at `index`. Panics if there is none, so the caller must know.
+    /// The batch accepted at `index`. Panics if there is none.
     pub fn held(&self, index: Index) -> &Batch {
         let (_, batch) = self.at(index).accepted.as_ref().expect("something was accepted there");
         batch
@@ -326,8 +327,8 @@ impl Log {
         self.first.minus(self.compacted.len() as u64)
     }
 
-    /// The entry at `index` as a promise reports it; `None` if the index holds nothing. Of a batch that is compacted
-    /// away, it has the digest.
+    /// The entry at `index` as a promise reports it; `None` if the index holds nothing. For a batch that is compacted
+    /// away, the entry has only the digest.
     pub fn promise_entry(&self, index: Index) -> Option<PromiseEntry> {
         if let Some(position) = index.0.checked_sub(self.first_reported().0)
             && let Some(digest) = self.compacted.get(position as usize)
@@ -363,7 +364,7 @@ impl Log {
         }
     }
 
-    /// Position of `index` in `entries`, which may not reach that far.
+    /// The position of `index` in `entries`. It may be past the end of `entries`.
     fn position(&self, index: Index) -> Option<usize> {
         usize::try_from(index.0.checked_sub(self.first.0)?).ok()
     }

@@ -44,7 +44,7 @@
 //!
 //! This module has no clock, thread, socket or file, and does not know what it replicates: batches are bytes that
 //! [`crate::service`] executes in log order. It states what must be durable before a message leaves ([`turn`]); the
-//! journal reports when it is.
+//! journal reports when that state is durable.
 
 mod adaptive_thrifty;
 pub mod admission;
@@ -150,16 +150,16 @@ pub struct Replica {
     contact: Time,
     /// When the link to the leader broke, if it has not been heard since.
     disconnected_at: Option<Time>,
-    /// Until when bytes from that leader count as contact.
+    /// Bulk data from that leader counts as contact until this time.
     trusted_until: Time,
     transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
     /// Omitted batches that candidacies have fetched since a leader was last heard.
     fetched: BTreeMap<Index, Batch>,
-    /// Number of this node's candidacies that timed out since then.
+    /// Number of this node's candidacies that timed out since a leader was last heard.
     timeouts: u32,
-    /// Whether this node has skipped an election since then, in favour of members that lag less.
+    /// Whether this node has skipped an election since a leader was last heard, in favour of members that lag less.
     has_deferred: bool,
     progress: LeaderProgress,
     timers: Timers,
@@ -255,7 +255,7 @@ impl Replica {
 
     // ---- Inputs.
 
-    /// Handles a message of a peer. All but `Hello` on an unverified link are ignored.
+    /// Handles a message from a peer. On an unverified link, every message except `Hello` and `Refused` is ignored.
     pub fn receive(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         if !self.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
@@ -596,7 +596,7 @@ impl Replica {
         if self.following == Some(self.me) {
             self.following = None;
         }
-        // Forwarded commands stay pending: the leader that was missed may be heard again.
+        // A follower or pre-candidate keeps its forwarded commands pending: its silent leader may be heard again.
         if was_active {
             self.refuse_waiting(turn);
         }
@@ -659,7 +659,7 @@ fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
 }
 
-/// A random span below `most`. Integers only, so that every machine computes the same.
+/// A random span below `most`. Uses only integers, so that every machine computes the same value.
 fn jitter(rng: &mut ChaCha8Rng, most: Span) -> Span {
     Span(((u128::from(rng.next_u64()) * u128::from(most.0)) >> 64) as u64)
 }

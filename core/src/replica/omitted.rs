@@ -1,13 +1,13 @@
 //! A candidate fetches the batches that promises have omitted (`BatchesAsk`, `Batches`).
 //!
-//! An election transfers digests instead of large batches. [`super::choice`] decides each index from them, and the
-//! candidate fetches only the decided batches that it lacks, each from one member. Meanwhile it keeps the others from
-//! starting another election. It keeps the batches until there is a leader, so the next candidacy need not fetch them
-//! again.
+//! An election transfers digests instead of large batches. [`super::choice`] decides each index from the digests, and
+//! the candidate fetches only the decided batches that it lacks, each from one member. Meanwhile it keeps the other
+//! members from starting another election. It keeps the batches until there is a leader, so the next candidacy need not
+//! fetch them again.
 //!
 //! # Why it is safe
-//! A fetched batch is no vote and changes no decision: it only supplies the bytes for a digest that the answers of the
-//! present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
+//! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that the answers of
+//! the present candidacy have decided. So it may come from any member, view or time. If its holder fails, the candidate
 //! does not lead, and the next candidacy decides from other answers. A crash loses the batches and nothing else.
 
 use super::{
@@ -61,7 +61,7 @@ impl Replica {
         }
     }
 
-    /// Asks the holder after `last` for the first missing batches.
+    /// Asks for the first missing batches. The request goes to the next member after `last` that holds them.
     fn ask_for_omitted(&mut self, turn: &mut Turn, last: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last)) else {

@@ -99,11 +99,11 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Raises the request counter to at least `number`.
-    pub(super) fn number_from(&mut self, number: u64) {
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
 
-    /// Moves every read to the next request, because no answer so far counts any more.
+    /// Moves every read to the next request, because the answers received so far are no longer valid.
     pub(super) fn ask_again(&mut self) {
         let answered = self.draining.drain(..).flat_map(|draining| draining.reads);
         let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);

@@ -8,9 +8,9 @@
 //! may have proposed up to a window of batches that no phase 1 quorum has seen. So a new leader first proposes a window
 //! of no-ops there, as ordinary proposals that obey the window (H9).
 //!
-//! That is enough only if the earlier leader has moved its window by commits of its own view, because the phase 1
-//! quorum has seen those. So a leader that learns of a commit above its recovered range by a fetch steps down: a later
-//! view may have committed that entry, even if it is the same no-op.
+//! That is enough only if the earlier leader has advanced its window only by commits of its own view, because the phase
+//! 1 quorum has seen those commits. So a leader that learns of a commit above its recovered range by a fetch steps
+//! down: a later view may have committed that entry, even if it is the same no-op.
 
 use super::{
     Replica, Role,
@@ -32,7 +32,7 @@ use alloc::collections::vec_deque;
 /// The next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
-    /// The start of a restored cluster.
+    /// The batch that starts a restored cluster.
     Start,
     /// A no-op above the recovered range, for index exclusivity.
     Gap,
@@ -40,8 +40,8 @@ enum Next {
     Change,
     /// The first batch of the queue.
     Queued,
-    /// An empty batch: it advances log time, or fills an index that an incomplete log needs, or that the epoch decides
-    /// last.
+    /// An empty batch. It advances log time, fills an index needed to repair an incomplete log, or fills one of the
+    /// last indexes of an epoch.
     Tick,
 }
 
@@ -157,7 +157,7 @@ impl Replica {
         self.propose(turn, batch, false, origin);
     }
 
-    /// Whether the window has room for another proposal, and the epoch decides its index.
+    /// Whether the window has room for another proposal, and its index belongs to this epoch.
     pub(super) fn has_room(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let next = leader.window.next();
@@ -174,13 +174,13 @@ impl Replica {
 
     // ---- Opening the window.
 
-    /// Proposes the start of a restored cluster instead of opening the window, which then waits for it.
-    pub fn want_start(&mut self, start: Batch) {
+    /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
+    pub fn schedule_start(&mut self, start: Batch) {
         self.role.leader_mut().start = Some(start);
     }
 
-    /// Whether the recovered range is committed, and a start after it, so that the window can open once they are
-    /// applied.
+    /// Whether the recovered range and any start batch after it are committed, so that the window can open once they
+    /// are applied.
     pub fn wants_to_open_window(&self) -> bool {
         let recovered = |leader: &Leader| {
             let last = leader.recovered.max(leader.window.last());

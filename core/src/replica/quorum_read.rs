@@ -8,7 +8,7 @@
 //! # Why this is linearizable
 //! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
 //! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that quorum, and the member in
-//! both had accepted the batch before it was asked. It does not answer with a lower index:
+//! both had accepted the batch before it was asked. That member never answers with an index below the batch's:
 //! - Acceptances survive crashes, and an acceptance of which only the header survived still counts. A member with an
 //!   incomplete log does not answer, nor does it count itself in its own reads.
 //! - A round starts after all of its reads have arrived, and answers name the round and the incarnation, so no answer
@@ -21,8 +21,9 @@
 //!
 //! # Why it is live
 //! Only chosen batches are executed, so a read may wait for an acceptance that failed, until a later leader has decided
-//! that index. Also, a phase 1 quorum may be out of reach where a phase 2 quorum is not. After an election timeout the
-//! read becomes a leader read, which needs neither: this node then treats it like any leader read that arrives here.
+//! that index. Also, a phase 1 quorum may be unreachable while a phase 2 quorum is reachable. After an election timeout
+//! the read becomes a leader read, which has neither problem: this node then treats it like any leader read that
+//! arrives here.
 
 use super::{
     Replica, Role,
@@ -72,7 +73,7 @@ impl Replica {
         self.quorum_reads.push(read);
     }
 
-    /// Whether reads wait for a request. No request is sent between two epochs.
+    /// Whether reads are waiting for a new request to be sent. No request is sent between two epochs.
     pub(super) fn wants_high_water(&self) -> bool {
         self.quorum_reads.wants_request() && self.participates()
     }
@@ -117,7 +118,8 @@ impl Replica {
         round.answered.insert(from);
         round.high = round.high.max(reach.high);
         self.highest_round = self.highest_round.max(reach.view.round);
-        // A leader learns about commits of other views in `commit` only, because these may be its own proposals.
+        // A leader learns about commits of other views only in the `commit` module, because they may concern indexes of
+        // its own proposals.
         if !matches!(self.role, Role::Leader(_)) {
             self.commits.note_chosen(reach.commit_index);
             self.fetch_if_missing(turn, from);

@@ -22,12 +22,13 @@
 //!
 //! # Why it is live
 //! A leader that steps down tells every waiting follower, and a node that does not lead says so at once. A request is
-//! repeated until it is answered. After an election timeout, or when this replica learns of another view, its reads are
-//! refused as not done, with the leader named; that is always correct for a read. Reads that wait that long for the log
-//! to be applied are refused too: with delegates, the index may be that of a proposal that is never chosen.
+//! repeated until it is answered. After an election timeout, or when this replica learns of another view, the request's
+//! reads are refused as not done, and the refusal names the leader; that is always correct for a read. Reads that wait
+//! that long for the log to be applied are refused too: with delegates, the index may be that of a proposal that is
+//! never chosen.
 //!
 //! # What it costs
-//! The leader keeps one request of each member, the newest. Waiting reads are bounded like all others. A read confirmed
+//! The leader keeps only the newest request of each member. Waiting reads are bounded like all others. A read confirmed
 //! by the leader's lease still waits at the follower until it learns what is committed, with the next batch or
 //! heartbeat.
 
@@ -45,7 +46,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// Read index requests: those of this follower, and at a leader those of its followers.
+/// Read index requests: the ones that this replica sends as a follower, and the ones that it receives as the leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
     /// This replica's reads, and the leader that is asked about them.
@@ -80,11 +81,12 @@ impl ReadIndexRequests {
     }
 
     /// Raises the request counter to at least `number`.
-    pub(super) fn number_from(&mut self, number: u64) {
-        self.reads.number_from(number);
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
+        self.reads.raise_counter_to(number);
     }
 
-    /// Drops every confirmation, of this follower's reads and of its followers' requests, because the epoch is over.
+    /// Discards all confirmations, both for this replica's own reads and for its followers' requests, because the epoch
+    /// is over.
     pub(super) fn end_epoch(&mut self) {
         self.reads.ask_again();
         self.confirm_again();
@@ -104,7 +106,7 @@ impl ReadIndexRequests {
         self.follower_requests.values_mut().for_each(|request| request.noted = None);
     }
 
-    /// Whether requests wait for a heartbeat round, and none of them is in one already.
+    /// Whether requests wait for a heartbeat round, and none of them belongs to a round in progress.
     pub(super) fn want_round(&self) -> bool {
         !self.follower_requests.is_empty() && self.follower_requests.values().all(|request| request.noted.is_none())
     }
@@ -134,7 +136,7 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index) 
 impl Replica {
     // ---- The follower.
 
-    /// Accepts a leader read on a follower. Returns it if this replica does not serve such reads.
+    /// Accepts a leader read on a follower. Returns the read if this replica does not serve such reads.
     pub(super) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
         if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
             return Some(read);
@@ -190,7 +192,7 @@ impl Replica {
     }
 
     /// Reads sent to other members before this time have timed out. Between two epochs all reads time out, because no
-    /// request is sent, and a slow disk may take long to enter the next one.
+    /// request is sent, and a slow disk may take long to enter the next epoch.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
         if self.participates() { now - self.options.election_timeout } else { Time::NEVER }
     }
@@ -221,7 +223,7 @@ impl Replica {
         if known {
             return turn.ignore(Ignored::Duplicate);
         }
-        match self.leased(turn) {
+        match self.lease_read_index(turn) {
             Some(index) => {
                 turn.note(Note::LeaseRead { index });
                 self.index_requests.follower_requests.remove(&from);

@@ -1,4 +1,4 @@
-//! Heartbeats, and linearizable reads at the leader that they confirm (read index).
+//! Heartbeats, and linearizable reads at the leader, which heartbeats confirm (read index).
 //!
 //! A leader notes an index when a read arrives. Then it waits until a heartbeat round *started after the read arrived*
 //! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
@@ -6,11 +6,11 @@
 //! proposed index, because a delegate may know that a write is chosen, and have answered it, before the leader does.
 //!
 //! Why that is linearizable: every write acknowledged before the read arrived was proposed by this view or lies in its
-//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. It had not: its
-//! phase 1 quorum intersects the quorum that acknowledged the round, and the member in both had promised nothing higher
-//! when it acknowledged, which was after the read arrived. Reads may share a round that is not sent yet, never one in
-//! progress (H14). Rounds are numbered within a view, and a view is led in one incarnation only, so an acknowledgement
-//! meant for an earlier incarnation is never counted.
+//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. No higher view
+//! had: its phase 1 quorum intersects the quorum that acknowledged the round, and the member in both had promised
+//! nothing higher when it acknowledged, which was after the read arrived. Reads may share a round that is not sent yet,
+//! never one in progress (H14). Rounds are numbered within a view, and a view is led in one incarnation only, so an
+//! acknowledgement meant for an earlier incarnation is never counted.
 //!
 //! # A leader whose disk stalls
 //! The leader steps down if the others can commit without it. It knows that they can when an entry commits that is not
@@ -20,8 +20,8 @@
 //! members that acknowledge its rounds. A member that lost its disk and restarts does not vote (H12), so no phase 1
 //! quorum can form without one of the members that still hold everything in memory.
 //!
-//! A slow disk is not a stalled disk, so the timeout grows with the size of a write. The leader steps down within that
-//! time only if the others are an election timeout ahead of its disk.
+//! A slow disk is not a stalled disk, so the timeout grows with the size of a write. Before that timeout, the leader
+//! steps down only if the others are an election timeout ahead of its disk.
 
 use super::{
     Replica, Role,
@@ -133,7 +133,7 @@ impl Replica {
         if self.is_read_queue_full(&read, self.reads.len()) {
             return refuse(turn, &read, Refusal::OVERLOADED);
         }
-        match self.leased(turn) {
+        match self.lease_read_index(turn) {
             Some(index) => {
                 turn.note(Note::LeaseRead { index });
                 self.reads.confirmed.push_back((index, Vec::from([read])));
@@ -153,7 +153,7 @@ impl Replica {
         waiting >= (self.options.reads_max / (1 + read.payload.len() / 256)).max(1)
     }
 
-    /// The next reads that can be evaluated: they are confirmed, and their index is `applied`.
+    /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
     pub fn take_confirmed(&mut self, applied: Index) -> Option<Vec<Read>> {
         let confirmed = self.reads.confirmed.pop_front_if(|(index, _)| *index <= applied);
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_drained(applied));
@@ -192,7 +192,8 @@ impl Replica {
     }
 
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
-    /// instead. Rounds for reads do not postpone it, because steady reads would then prevent these checks.
+    /// instead. Rounds for reads do not postpone the regular heartbeat, because a steady stream of reads would then
+    /// prevent these checks.
     pub(super) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let stalls = self.disk_stalls(turn);
         if stalls && self.withheld.holds_acceptance(self.log.commit_index()) || self.disk_lags(turn) {
@@ -317,7 +318,7 @@ impl Replica {
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
     pub(super) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
-        // Followers of a new view had no time to acknowledge it.
+        // In a new view, the followers have not had time to acknowledge a heartbeat yet.
         now.since(leader.since) < self.options.election_timeout || self.is_acknowledged(leader, now)
     }
 
@@ -333,8 +334,8 @@ impl Replica {
         self.heartbeat_due(turn);
     }
 
-    /// Whether the disk takes no writes, or has not answered for an election timeout more than its bytes may take, or
-    /// the log is at its limit and the disk has had no room for a snapshot for an election timeout.
+    /// Whether the disk is stalled. That is so if it takes no writes, if a write is an election timeout overdue given
+    /// its size, or if the log is full and the disk has had no room for a snapshot for an election timeout.
     pub fn disk_stalls(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
@@ -344,9 +345,9 @@ impl Replica {
         Time::earlier(due, room).is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
     }
 
-    /// Whether this leader's disk has not answered for an election timeout, and the others had committed all of its
-    /// write by then. Then their disks are faster, whatever the size of the write. A partial commit proves nothing,
-    /// because members group their records differently.
+    /// Whether this leader's disk has not answered for an election timeout, and the other members had committed every
+    /// entry of the pending write an election timeout ago. Then their disks are faster, whatever the size of the write.
+    /// A partial commit proves nothing, because members group their records differently.
     fn disk_lags(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         // A proposal that was taken from its delegate is accepted again, and that acceptance waits for the disk

@@ -8,15 +8,15 @@
 //! is never led again.
 //!
 //! # Large batches
-//! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and so is one
-//! that a new leader has recovered. A member that holds a batch with that digest at that index accepts it, exactly as
-//! if it had been sent: the digest identifies the batch everywhere in this protocol. Any other member answers
-//! `Missing`, and gets the batch. `AcceptDigest` travels behind the earlier copies, so a copy is sent again only if it
-//! was lost.
+//! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
+//! proposes a recovered large batch by its digest too. A member that holds a batch with that digest at that index
+//! accepts it, exactly as if it had been sent: the digest identifies the batch everywhere in this protocol. Any other
+//! member answers `Missing`, and gets the batch. `AcceptDigest` travels behind the earlier copies, so a copy is sent
+//! again only if it was lost.
 //!
 //! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
-//! retransmission with each heartbeat, whose answer opens its window again. So the leader's queue for it stays short,
-//! and it can vote soon if it is needed. It fetches the batches that were chosen without it.
+//! retransmission with each heartbeat, whose answer opens its send window again. So the leader's queue for it stays
+//! short, and it can vote soon if it is needed. It fetches the batches that were chosen without it.
 //!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates and the choice
 //! between them.
@@ -45,14 +45,15 @@ pub(super) const RESEND_MAX: usize = 16;
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_MAX: u32 = 4;
-/// The minimum and maximum bytes in flight at which a follower that is behind the quorum is left out.
+/// The bounds of a follower's send window, in bytes. A follower that is behind the quorum is skipped while its send
+/// window is full.
 const INFLIGHT_MIN: u64 = 32 << 10;
 const INFLIGHT_MAX: u64 = 32 << 20;
 
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
 pub(super) struct Inflights {
-    /// Each flight has the index of its batch as its number.
+    /// The send window identifies each batch in flight by its index.
     pub(super) window: SendWindow,
     /// When the follower last got a digest instead of a batch.
     retransmitted: Time,
@@ -81,7 +82,8 @@ impl Accept {
         PeerMessage::Accept { view, index, batch, commit_index, coordinator }
     }
 
-    /// The message for receivers that may have the batch. `attempt` is the number of retransmissions.
+    /// The message to retransmit to receivers that may already have the batch. `attempt` is the number of
+    /// retransmissions.
     pub(super) fn repetition(self, attempt: u32) -> PeerMessage {
         if !self.batch.is_large() {
             return self.message();
@@ -144,8 +146,8 @@ impl Replica {
         self.store(turn, view, index, batch, coordinator);
     }
 
-    /// The `acceptors` that have room for a batch, which is in flight to them from now on, and those of the others
-    /// that are due for a retransmission.
+    /// Splits `acceptors` into two sets. The first has room for the batch, which now counts as in flight to those
+    /// members. The second has no room, but is due for a retransmission.
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, .. } = self.options;
@@ -218,8 +220,8 @@ impl Replica {
         self.commit(turn, index, Learned::Counted);
     }
 
-    /// Retransmits proposals that are late: those of a delegate go to another delegate, the leader's own to every
-    /// member that has not answered.
+    /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
+    /// itself goes to every member that has not answered.
     pub(super) fn retry_proposals(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
         let (me, options) = (self.me, &self.options);
@@ -266,7 +268,7 @@ impl Replica {
         leader.latency.late_after(turn.now.since(slot.sent));
         leader.latency.suspect(late, turn.now, &self.options);
         let (view, tried) = (leader.view, leader.window.mark_delegate_late(index, late, turn.now));
-        // Another delegate would need another copy, and the first one may only be slow.
+        // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
         let next = if batch.is_large() { self.me } else { self.replacement(turn.now, tried) };
         turn.note(Note::Reassigned { index, from: late, to: next });
         let leader = self.role.leader_mut();
@@ -276,7 +278,7 @@ impl Replica {
         } else {
             turn.send(NodeSet::only(next), PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
         }
-        // From now on the leader's own acceptance is counted there.
+        // From now on the leader's own acceptance is counted by the new coordinator.
         self.store(turn, view, index, batch, next);
     }
 
@@ -307,7 +309,7 @@ impl Replica {
         match self.log.find(index, digest) {
             Some(batch) => self.store(turn, view, index, batch.clone(), from),
             None => {
-                // Behind the earlier acceptances, so that the sender sees how far this disk has come.
+                // The answer is queued behind the earlier acceptances, so that the sender sees this disk's progress.
                 let message = Box::new(PeerMessage::Missing { view, index, attempt });
                 self.withheld.push(turn.journal, || Effect::Send { to: from, message });
             }
@@ -325,7 +327,7 @@ impl Replica {
         index: Index,
         commit_index: Index,
     ) -> bool {
-        // A node promises its own views itself, whatever a delegate sends.
+        // A delegate's message never makes a node promise a view that the node itself owns.
         let known = view == self.promised || view > self.promised && view.node != self.me;
         if !known || !self.log.within_reach(index) || index <= self.log.base() || self.is_behind(turn) {
             self.decline(turn, from, view, index, commit_index);

@@ -1,17 +1,18 @@
 //! The leader's requests: it cuts batches from its [backlog](super::admission), and routes the results back.
 //!
-//! Requests queue up during one iteration of the driver's loop, while a window is full, and while the last batch is
-//! being synced to the leader's own disk, because a later batch would not be durable any sooner. They also wait for the
-//! adaptive batching delay ([`BatchDelay`]). So batches grow with the load, and an idle leader proposes at once.
+//! Requests queue up during one iteration of the driver's loop, while the window or the send window is full, and while
+//! the last batch is being synced to the leader's own disk, because a later batch would not be durable any sooner. They
+//! also wait for the adaptive batching delay ([`BatchDelay`]). So batches grow with the load, and an idle leader
+//! proposes at once.
 //!
-//! A batch stays in the send window until it is executed and durable here. So the window follows the slowest of
-//! quorum, processor and this disk.
+//! A batch stays in the send window until it is executed and durable here. So the send window adapts to whichever is
+//! slowest: the quorum, the processor or this disk.
 //!
 //! # One copy in the log
 //! A repeated write that is queued or proposed already is not queued again: the new attempt replaces the old one, whose
 //! outcome is then unknown. A large write that was executed already is proposed without its payload, to fetch the reply
-//! from its session. That is safe because a session never treats an executed sequence number as new. Both only save
-//! bytes: sessions alone make a write take effect once.
+//! from its session. That is safe because a session never treats an executed sequence number as new. Both measures only
+//! save bytes: sessions alone make a write take effect once.
 
 use super::{
     admission::{Backlog, Queued, Request, Room, Waiter, refuse},
@@ -29,10 +30,10 @@ use crate::{
 };
 use alloc::collections::{VecDeque, vec_deque};
 
-/// The longest pause for a learner, in target delays of the window.
+/// The longest pause for a learner, in target delays of the send window.
 const PAUSE_MAX: u64 = 8;
 
-/// Tells whether the applied state has executed a write.
+/// Tells whether a write has already been executed.
 pub type Executed<'a> = &'a dyn Fn(SessionId, Sequence) -> bool;
 
 /// Requests in progress at this leader.
@@ -49,17 +50,17 @@ pub(super) struct RequestQueue {
     executed: Index,
     durable: Index,
     throttle: Throttle,
-    /// Urgent commands filled the last batch, and an ordinary one was ready. That command goes first in the next batch,
-    /// to prevent starvation.
+    /// Whether urgent commands filled the last batch while an ordinary one was ready. That command goes first in the
+    /// next batch, to prevent starvation.
     is_ordinary_next: bool,
     /// The adaptive batching delay.
     batch_delay: BatchDelay,
 }
 
 /// Throttles proposals for a lagging learner. Under overload the learner would stay behind for ever, because its link
-/// is no wider than those that the load saturates. So the leader fills its window, lets it drain, and pauses for twice
-/// as long as that took. That leaves room even if the learner shares its link with a follower. It needs no estimate of
-/// the rate, which a throttled sender cannot measure.
+/// is no faster than the links that the load saturates. So the leader fills its send window, lets it drain, and pauses
+/// for twice as long as that took. That leaves room even if the learner shares its link with a follower. It needs no
+/// estimate of the rate, which a throttled sender cannot measure.
 #[derive(Clone, Copy, Debug)]
 enum Throttle {
     /// No ordinary command is proposed before this time.
@@ -74,7 +75,7 @@ struct ProposedBatch {
     digest: Digest,
     /// Number of commands in the batch.
     count: usize,
-    /// When the first of them arrived.
+    /// When the batch's first command arrived.
     begun: Time,
     proposed: Time,
     /// When the batch became durable on this disk.
@@ -135,7 +136,7 @@ impl RequestQueue {
         self.waiters.len() + self.backlog.len()
     }
 
-    /// Queues a request, or refuses it for overload.
+    /// Queues a request, or refuses it because of overload.
     #[inline]
     pub(super) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
         self.backlog.admit(turn, options, 0, request);
@@ -150,7 +151,7 @@ impl RequestQueue {
             Some(old) => old,
             None => self.take_over_proposal(turn, write, request.waiter),
         };
-        // A client cannot tell two answers on one connection apart, so one serves both attempts.
+        // A client cannot tell two answers on one connection apart, so one answer serves both attempts.
         if old.connection().is_none() || old.connection() != request.waiter.connection() {
             refuse(turn, old, Refusal::Deposed { leader: Some(me) });
         }
@@ -220,7 +221,7 @@ impl RequestQueue {
         self.acknowledge(now);
     }
 
-    /// Frees the window of the batches that are executed and durable.
+    /// Removes the batches that are executed and durable from the send window.
     #[inline]
     fn acknowledge(&mut self, now: Time) {
         self.backlog.acknowledge(now, self.executed.min(self.durable).0);
@@ -232,7 +233,7 @@ impl RequestQueue {
         }
     }
 
-    /// When the throttle permits ordinary commands; `None` until the window has drained.
+    /// When the throttle permits ordinary commands; `None` until the send window has drained.
     #[inline]
     fn ordinary_at(&self, now: Time) -> Option<Time> {
         match self.throttle {
@@ -248,14 +249,16 @@ impl RequestQueue {
         *self = Self { batch_delay: self.batch_delay, ..Self::new(options) };
     }
 
-    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced it, so its results are unknown.
+    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
+    /// are unknown.
     pub(super) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
         while let Some(ProposedBatch { count, .. }) = self.waiting.pop_front_if(|batch| batch.index <= index) {
             self.give_up(turn, count, leader);
         }
     }
 
-    /// Refuses the first `count` proposed commands. A follower knows their index, and sees the batch committed there.
+    /// Refuses the first `count` proposed commands. A forwarding follower gets no refusal: it knows the index, and will
+    /// see which batch is committed there.
     fn give_up(&mut self, turn: &mut Turn, count: usize, leader: Option<NodeId>) {
         for waiter in self.waiters.drain(..count) {
             self.backlog.finish(&waiter);
@@ -271,7 +274,7 @@ impl RequestQueue {
     }
 
     /// The recipients of the results of the batch executed at `index`. If it is not the batch that this leader proposed
-    /// there, they are refused: another leader's proposal won.
+    /// there, the recipients are refused: another leader's proposal won.
     pub(super) fn take_waiters(
         &mut self,
         turn: &mut Turn,
@@ -297,8 +300,8 @@ impl RequestQueue {
         self.waiters.drain(..first.count)
     }
 
-    /// When the next batch is ready to be proposed; `None` if it waits for more than time. A batch that is not full
-    /// waits while the leader is `gathering`, and then for the batching delay.
+    /// When the next batch is ready to be proposed; `None` if it waits for an event other than a timer. A batch that is
+    /// not full waits while the leader is `gathering`, and then for the batching delay.
     #[inline]
     pub(super) fn ready_at(&self, options: &Options, now: Time, gathering: bool) -> Option<Time> {
         let since = self.backlog.since()?;

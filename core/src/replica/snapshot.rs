@@ -13,19 +13,19 @@
 //! An offered snapshot is durable, and its state comes from applied entries, which are chosen. The received blocks go
 //! to a separate file, and build a separate state. The snapshot is installed only when every block is durable, the
 //! checksum and the state hash equal those offered, and the identity record names it durably. Installing is one step,
-//! and it keeps the log entries above the snapshot. A crash before that leaves a file that is never read; after a crash
-//! later the node opens with the new snapshot. An older snapshot never replaces a newer state.
+//! and it keeps the log entries above the snapshot. A crash before that leaves a file that is never read; after a later
+//! crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
 //! A snapshot does not contain its batches, so a leader cannot tell whether they are those it proposed. So it stops
-//! leading before it learns anything from a snapshot (H1), and accepts one only after a proposal in that range has
-//! timed out. For a candidate, installing is one more way to learn what is committed. It needs every committed index up
-//! to the compaction point of each member that promised, because those members no longer report what they accepted
-//! there (H6).
+//! leading before it learns anything from a snapshot (H1), and accepts a snapshot only after a proposal in that range
+//! has timed out. For a candidate, installing is one more way to learn what is committed. It needs every committed
+//! index up to the compaction point of each member that promised, because those members no longer report what they
+//! accepted there (H6).
 //!
 //! An `Accept` at or below the base is not answered, because the replica no longer knows whether it carries the
-//! committed batch. The replica offers its snapshot instead. From it, a leader that still waits for an answer learns
-//! that the index is chosen. If the snapshot is damaged, the replica asks for one itself, which tells the leader that
-//! everything up to the base is chosen. The leader then runs phase 1 again, and learns which batches those are
+//! committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an answer
+//! learns that the index is chosen. If the snapshot is damaged, the replica asks for one itself, which tells the leader
+//! that everything up to the base is chosen. The leader then runs phase 1 again, and learns which batches those are
 //! ([`super::choice`]). A replica that has lost its state never leads.
 //!
 //! # Why it is live
@@ -70,7 +70,7 @@ pub(super) struct Snapshots {
     client_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     wanted: Index,
-    /// `Log::grown` at the start of the latest snapshot, and at the start of the latest one that is durable.
+    /// The value of `Log::grown` when the latest snapshot began, and its value when the latest durable snapshot began.
     begun: u64,
     grown: u64,
     /// Everything up to `newest` is in a durable snapshot. The log is to be compacted up to `compact_to`.
@@ -110,7 +110,7 @@ impl Replica {
         self.snapshots.lost
     }
 
-    /// Whether this replica has lost its state, or lacks so many batches that a snapshot has to replace it.
+    /// Whether this replica has lost its state, or lacks so many batches that a snapshot has to replace its state.
     pub(super) fn lacks_state(&self) -> bool {
         self.has_lost_state() || self.receives_snapshot()
     }
@@ -230,11 +230,11 @@ impl Replica {
     #[inline]
     pub fn continue_receiving(&mut self, turn: &mut Turn) {
         if let Some(Receiving { seal, .. }) = self.snapshots.receiving {
-            self.ask_for_next(turn, seal);
+            self.request_next_block(turn, seal);
         }
     }
 
-    fn ask_for_next(&mut self, turn: &mut Turn, seal: SnapshotSeal) {
+    fn request_next_block(&mut self, turn: &mut Turn, seal: SnapshotSeal) {
         if !self.can_use(&seal) && !turn.journal.is_sealing() {
             return self.abort_snapshot_transfer(turn);
         }
@@ -296,7 +296,7 @@ impl Replica {
         if let Some(from) = from {
             self.fetch_if_missing(turn, from);
         }
-        // The snapshot may reach into another epoch. Then no read may be answered that was confirmed before.
+        // The snapshot may reach into another epoch. Then reads that were confirmed earlier must not be answered.
         self.end_epoch(turn);
     }
 
@@ -306,7 +306,7 @@ impl Replica {
         if above == Index::ZERO || above.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.links.lags(from, turn.now);
+        self.links.record_lag(from, turn.now);
         self.commits.note_commit_index(above);
         if turn.journal.snapshot().is_none_or(|seal| seal.index < above) {
             self.want_snapshot(above);
@@ -329,7 +329,7 @@ impl Replica {
 
     /// Handles a request for block `next`. The peer has everything below it.
     pub(super) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal, next: u64) {
-        self.links.lags(from, turn.now);
+        self.links.record_lag(from, turn.now);
         if turn.journal.snapshot() != Some(&seal) {
             return self.offer_snapshot(turn, from);
         }
@@ -394,7 +394,7 @@ impl Replica {
         by_length || !sending && !copying && (by_count || by_growth || by_need || newest < self.log.base())
     }
 
-    /// Whether a transfer is in progress whose last block was asked for at `at`.
+    /// Whether a transfer is still in progress, given that its last block was requested at `at`.
     fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
         let timeout = Span(self.options.election_timeout.0.saturating_mul(2));
         at.is_some_and(|at| now.since(at) < timeout)

@@ -1,8 +1,8 @@
 //! The replica's timers: a table of deadlines, indexed by [`Timer`].
 //!
 //! [`Replica::wake`] and [`Replica::deadline`] read the same table, so a timer that is due always wakes the node. A new
-//! timer needs an entry here, and the file of its message exchange sets it. Proposals wait for more than time, so
-//! [`Replica::proposal_at`] computes their deadline.
+//! timer needs an entry here, and the file of its message exchange sets it. Proposals also depend on conditions other
+//! than time, so [`Replica::proposal_at`] computes their deadline.
 
 use super::{Replica, Role, turn::Turn};
 use crate::time::Time;
@@ -21,7 +21,7 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    /// In the order in which they run.
+    /// All timers, in the order in which they run.
     const ALL: [Timer; 4] = [Timer::Retry, Timer::Overdue, Timer::Heartbeat, Timer::Election];
 }
 

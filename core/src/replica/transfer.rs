@@ -12,15 +12,15 @@
 //! followers miss their leader and elect another as usual.
 //!
 //! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
-//! resumes. That is safe because nothing has been given up by then: it asks the successor in the same step in which it
-//! stops leading, never before. Until then it keeps its view, its window, its followers and its lease, and has only
-//! paused. Once it has stopped, it never leads that view again.
+//! resumes. That is safe because the leader has given up nothing by then: it asks the successor in the same step in
+//! which it stops leading, never before. Until then it keeps its view, its window, its followers and its lease, and has
+//! only paused. Once it has stopped, it never leads that view again.
 //!
 //! A leader that has to move to a higher view meanwhile aborts the requested transfer, and reports that to the client.
 //!
 //! Leases that followers have granted would keep them from promising the successor's view ([`super::lease`]). A leader
-//! answers no read by its lease once it has stopped leading, so it releases the lease: `Transfer` tells the successor,
-//! `Released` tells all others. A member that misses the message waits until its grant is over.
+//! does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
+//! successor, `Released` tells all others. A member that misses the message waits until its grant is over.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -37,7 +37,7 @@ use alloc::{
 /// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handover {
-    /// The view that ends with it.
+    /// The view that the transfer ends.
     view: View,
     /// When the transfer times out.
     until: Time,
@@ -56,7 +56,8 @@ impl Replica {
     }
 
     fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
-        // An earlier transfer may still wait for a message from its successor, which has returned the leadership since.
+        // An earlier transfer may still wait for a message from its successor, which has since handed the leadership
+        // back.
         self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.role.leader_mut();
         leader.successor = Some(to);

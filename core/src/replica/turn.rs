@@ -38,7 +38,7 @@ impl Turn<'_> {
         self.note(Note::Ignored(why));
     }
 
-    /// Sends at once. Only for messages that promise nothing which is not durable yet.
+    /// Sends a message at once. Use it only for messages that do not depend on unsynced state.
     pub fn send(&mut self, to: NodeSet, message: PeerMessage) {
         self.send_with(to, || message);
     }

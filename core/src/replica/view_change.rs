@@ -11,26 +11,27 @@
 //! what the new leader proposes, and [`super::omitted`] fetches the batches that promises name by digest.
 //!
 //! # Why it is live
-//! A pre-vote changes no state. It leads to a candidacy only under two conditions. The repliers that also miss their
-//! leader contain a phase 1 quorum, so a half-connected node cannot depose a healthy leader. All repliers contain a
-//! phase 2 quorum, so no node becomes a leader that could not commit anything. A leader that learns of a higher promise
-//! while a phase 2 quorum still follows it moves to a view above that promise, at most once per election timeout. So a
-//! stale `Prepare` never deposes a leader, and a replica stuck on a high promise joins again (H16).
+//! A member *misses* its leader if it believes that the leader has failed. A pre-vote changes no state. It leads to a
+//! candidacy only under two conditions. The repliers that also miss their leader contain a phase 1 quorum, so a
+//! half-connected node cannot depose a healthy leader. All repliers contain a phase 2 quorum, so no node becomes a
+//! leader that could not commit anything. A leader that learns of a higher promise while a phase 2 quorum still follows
+//! it moves to a view above that promise, at most once per election timeout. So a stale `Prepare` never deposes a
+//! leader, and a replica stuck on a high promise joins again (H16).
 //!
 //! # When a link breaks
-//! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader
-//! breaks waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is
-//! longer. That is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and
-//! starts a pre-vote. A broken link proves nothing, just like an election timeout: the leader stays as long as no phase
-//! 1 quorum misses it, and a follower that hears it again follows it again.
+//! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
+//! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
+//! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
+//! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader stays as
+//! long as no phase 1 quorum misses it, and a follower that hears it again follows it again.
 //!
 //! # When a leader cannot commit
 //! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum take no writes.
-//! Other members could perhaps commit, but those that the leader reaches do not miss it. So a follower also counts its
-//! leader as missing once a batch that it has accepted stays uncommitted for [`STALL_TIMEOUTS`] election timeouts. That
-//! has no effect until another member, which cannot hear the leader, starts a pre-vote. Until then, the leader
-//! continues to answer reads. If a lease keeps the follower from supporting the other member, the follower stops
-//! renewing that lease.
+//! Other members could perhaps commit, but the members that the leader reaches do not count it as missing. So a
+//! follower also counts its leader as missing once a batch that it has accepted stays uncommitted for
+//! [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member, which cannot hear the leader, starts
+//! a pre-vote. Until then, the leader continues to answer reads. If a lease keeps the follower from supporting the
+//! other member, the follower stops renewing that lease.
 //!
 //! # When a client suggests an election
 //! A client whose requests fail may suggest an election. The suggestion starts a pre-vote before the election timer
@@ -83,7 +84,7 @@ const BACKOFF_MAX: u32 = 3;
 /// A follower ignores a client's suggestion until its leader has missed this many heartbeats.
 const MISSED_HEARTBEATS: u64 = 3;
 
-/// A follower counts its leader as missing if it commits nothing for this many election timeouts.
+/// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
 
 /// A pre-vote: the node asks its peers whether they would promise `view`.
@@ -96,12 +97,13 @@ pub(super) struct PreCandidate {
     replied: NodeSet,
 }
 
-/// Whether the leader that this follower hears gets its batches committed.
+/// Tracks whether this follower's leader gets its batches committed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
-    /// Since when a batch of that view is uncommitted at that index. The time of the last heartbeat if there is none.
+    /// Since when a batch of that view has been uncommitted at that index. If there is no such batch, the time of the
+    /// last heartbeat.
     since: Time,
     /// Whether this follower grants the leader no further lease.
     is_given_up: bool,
@@ -121,7 +123,7 @@ pub(super) struct Candidate {
     durable: bool,
     /// First index that `Prepare` asks about.
     from: Index,
-    /// Everything up to here was known to be chosen before `Prepare` left.
+    /// Everything up to here was known to be chosen before `Prepare` was sent.
     known: Index,
     answers: BTreeMap<NodeId, Answer>,
     pub(super) omitted: Omitted,
@@ -130,7 +132,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// Whether `peer` has not promised yet, and the candidacy began after `after`. In a new epoch a member promises
-    /// only when it has fetched all of the old one.
+    /// only when it has fetched all entries of the old epoch.
     pub(super) fn awaits(&self, peer: NodeId, after: Time) -> bool {
         self.since >= after && !self.answers.contains_key(&peer)
     }
@@ -182,7 +184,7 @@ impl Replica {
     }
 
     /// A client suggests an election because its requests fail.
-    pub fn suggested(&mut self, turn: &mut Turn) {
+    pub fn election_suggested(&mut self, turn: &mut Turn) {
         let timeout = match self.following {
             Some(_) => self.options.heartbeat.times(MISSED_HEARTBEATS),
             None => self.options.election_timeout,
@@ -274,7 +276,8 @@ impl Replica {
         }
     }
 
-    /// Whether this node hears no leader either. A leader misses itself when no phase 2 quorum answers it.
+    /// Whether this node also counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
+    /// answers it.
     fn misses_leader(&self, now: Time) -> bool {
         match &self.role {
             Role::Leader(leader) => !self.has_followers(leader, now),
@@ -304,8 +307,8 @@ impl Replica {
         self.withheld.push(turn.journal, || Effect::Candidacy { view });
     }
 
-    /// Restarts the timeout of the candidacy. It doubles with each one that timed out, so that elections end however
-    /// slow links and disks are.
+    /// Restarts the timeout of the candidacy. The timeout doubles with each candidacy that timed out, so that elections
+    /// finish no matter how slow links and disks are.
     pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
         self.reset_election_timer(turn);
         let more = self.options.election_timeout.times((1 << self.timeouts) - 1);
@@ -416,7 +419,7 @@ impl Replica {
         }
     }
 
-    /// This node's own promise, whose content is durable, with its entries from `first` on.
+    /// This node's own answer to `Prepare`, with its entries from `first` on. The content is durable.
     pub fn answer_from(&self, first: Index) -> Answer {
         let end = self.log.last().next().max(first);
         let entries = (first.0..end.0).filter_map(|at| Some((Index(at), self.log.promise_entry(Index(at))?)));
@@ -452,7 +455,7 @@ impl Replica {
         {
             match next {
                 (index, Decision::Committed(batch)) => {
-                    // Followers that lack it fetch it once the commit index has passed it.
+                    // Followers that lack the batch fetch it once the commit index has passed its index.
                     self.learn_batch(turn, index, &batch, Learned::Recovered);
                     self.keep_recovered(turn.now, &batch);
                 }
@@ -538,7 +541,7 @@ impl Replica {
         match &self.role {
             Role::Leader(_) => self.higher_promise_seen(turn, promised),
             Role::Candidate(_) => {
-                // Retry above it soon, but not at once: the holder of that promise may be about to lead.
+                // Retry with a higher view soon, but not at once: the holder of that promise may be about to lead.
                 self.become_follower(turn, StepDown::HigherPromise);
                 self.timers[Timer::Election] =
                     turn.now + self.options.heartbeat + jitter(turn.rng, self.options.election_timeout);
@@ -548,8 +551,8 @@ impl Replica {
     }
 
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
-    /// timeout. A quorum must have acknowledged it: a leader that was elected by late promises has lost its followers
-    /// already, and two leaders would depose each other for ever.
+    /// timeout. A quorum must have acknowledged this leader: a leader that was elected by late promises has lost its
+    /// followers already, and two leaders would depose each other for ever.
     pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };

@@ -28,14 +28,15 @@ pub struct Slot {
     pub copies: Copies,
 }
 
-/// The members that got a large batch because they had answered `Missing`, each with the number of the last
-/// retransmission before that.
+/// The members that were sent a large batch after answering `Missing`. Each is stored with the number of
+/// retransmissions at the time of that copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies(Vec<(NodeId, u32)>);
 
 impl Copies {
-    /// Whether `peer` gets the batch for its `Missing` to retransmission number `attempt`. The batch is not sent if
-    /// that retransmission was ahead of the last copy on the link. `resent` is the number of retransmissions so far.
+    /// Whether to send the batch to `peer`, which answered retransmission number `attempt` with `Missing`. The batch is
+    /// not sent if that retransmission was sent before the last copy, which may still arrive. `resent` is the number of
+    /// retransmissions so far.
     pub fn grant(&mut self, peer: NodeId, attempt: u32, resent: u32) -> bool {
         if self.0.iter().any(|(to, after)| *to == peer && attempt <= *after) {
             return false;
@@ -111,7 +112,7 @@ impl Window {
         self.at(index).map(|slot| slot.digest)
     }
 
-    /// Records that the delegate `late` took too long at `index`. Returns all delegates that did.
+    /// Records that the delegate `late` took too long at `index`. Returns all delegates that took too long there.
     pub fn mark_delegate_late(&mut self, index: Index, late: NodeId, now: Time) -> NodeSet {
         let slot = self.get_mut(index).expect("a late batch is in flight");
         (slot.tried, slot.sent) = (slot.tried.with(late), now);

@@ -1,9 +1,9 @@
 //! Copy-on-write capture of an ordered map: it returns the map as it was at one moment, key by key, while the map
 //! changes.
 //!
-//! Keys are returned in order. Before a key that was not returned yet changes for the first time, its old value is
-//! saved here. So without a capture there is no cost, during one there is a look-up for each change, and memory is
-//! needed only for the values saved.
+//! Keys are returned in order. If a key changes before it has been returned, its original value is saved here first.
+//! Without a capture there is no cost. During a capture, each change costs one look-up, and memory is needed only for
+//! the values saved.
 
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
@@ -11,7 +11,7 @@ use core::ops::Bound;
 /// A capture in progress.
 ///
 /// - `before` has only keys beyond `done`, each with its value at the start of the capture, or `None` if it was absent.
-/// - The rest to return is the map itself, overridden by `before`.
+/// - The entries still to return are those of the live map beyond `done`, overridden by `before`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Capture<K, V> {
     /// The last key returned.
@@ -24,7 +24,7 @@ pub struct Capture<K, V> {
 pub enum Captured {
     /// A key was returned.
     Taken,
-    /// A key was skipped that did not exist when the capture started.
+    /// A key was skipped because it did not exist when the capture started.
     Skipped,
     /// All keys have been returned.
     End,

@@ -1,11 +1,12 @@
 //! The replicated service: a deterministic state machine that executes the log in order on every replica.
 //!
-//! A service does not handle clients, retries or time. [`session::Machine`] wraps it: it executes each request of a
-//! session once, remembers the reply, and keeps log time. A replica applies committed batches to that machine.
+//! A service does not handle clients, retries or time. [`session::Machine`] wraps the service. The machine executes
+//! each request of a session once, remembers the reply, and keeps log time. A replica applies committed batches to that
+//! machine.
 //!
 //! - [`session`]: sessions, service and log time as one deterministic state.
-//! - [`snapshot`]: encodes the whole state in small steps while it keeps changing, and restores it; [`capture`] does
-//!   that for one ordered map.
+//! - [`snapshot`]: encodes the whole state in small steps while it keeps changing, and restores it; [`capture`]
+//!   provides the copy-on-write capture for one ordered map.
 //!
 //! A service has no way to fail. Errors are part of its reply.
 
@@ -41,15 +42,16 @@ use xxhash_rust::xxh3::xxh3_64;
 /// accesses in parallel.
 pub const ANTICIPATED_MAX: usize = 32;
 
-/// The longest brief form of a reply, in bytes. A session stores as much without an allocation.
+/// The maximum size in bytes of a reply's brief form (see [`Service::abridge`]). A session stores this much without an
+/// allocation.
 pub const BRIEF_MAX: usize = 38;
 
 /// The position, time and caller of a request's execution. They are the same on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Applied<'a> {
-    /// The index of its batch.
+    /// The index of the request's batch.
     pub index: Index,
-    /// Its position in the batch.
+    /// The request's position in the batch.
     pub position: u32,
     /// Log time. It never goes back, and runs ahead of real time only by the rate error of the clocks.
     pub log_time: Time,
@@ -62,7 +64,7 @@ pub struct Applied<'a> {
 pub enum Access {
     /// Through the log.
     Write,
-    /// On the current state of one replica, so it must not be able to change it.
+    /// On the current state of one replica, so the request must not change that state.
     Read,
 }
 
@@ -73,9 +75,9 @@ pub enum RequestError {
     Invalid(String),
     /// The request, or a part of it, is over a size limit.
     TooLarge {
-        /// The size in bytes.
+        /// The maximum size in bytes.
         limit: u64,
-        /// The size in bytes.
+        /// The actual size in bytes.
         actual: u64,
     },
     /// The request would make the state grow beyond this many bytes.
@@ -123,7 +125,7 @@ pub fn hash_words<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(word_bytes(words).as_flattened())
 }
 
-/// The bytes of integers. `words.map(u64::to_le_bytes)` would call a function for each of them.
+/// The little-endian bytes of each integer. `words.map(u64::to_le_bytes)` would call a function for each of them.
 #[inline]
 pub fn word_bytes<const N: usize>(words: [u64; N]) -> [[u8; 8]; N] {
     let mut bytes = [[0; 8]; N];
@@ -141,12 +143,12 @@ pub trait Service {
     /// Executes a request and appends the reply to `reply`, which may hold earlier replies.
     fn apply(&mut self, at: &Applied, request: &[u8], reply: &mut Vec<u8>);
 
-    /// Called before anything else with the settings that all members share, and again between two batches when they
-    /// change.
+    /// Passes the settings that all members share. Called before any other method, and again between two batches when
+    /// the settings change.
     fn configure(&mut self, _configuration: &Configuration) {}
 
     /// The number of the current state. It never decreases, and grows with every request that changes what clients can
-    /// read. A service that does not count states returns `Revision(0)`.
+    /// read. A service without revisions returns `Revision(0)`.
     fn revision(&self) -> Revision;
 
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
@@ -160,7 +162,7 @@ pub trait Service {
     }
 
     /// Announces the next requests, at most [`ANTICIPATED_MAX`]. A service may prefetch the memory they need, because
-    /// most of the cost of a small change is waiting for memory. It must have no other effect.
+    /// most of the cost of a small change is waiting for memory. This call must have no other effect.
     fn anticipate<'r>(&self, _requests: impl Iterator<Item = &'r [u8]>)
     where
         Self: Sized,
@@ -172,15 +174,15 @@ pub trait Service {
     /// and should include what the client cannot read later.
     fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>);
 
-    /// Evaluates a request that changes nothing. It has passed [`Service::check`] for [`Access::Read`].
+    /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
     fn query(&self, request: &[u8], reply: &mut Vec<u8>);
 
     /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
-    /// Whether `caller` may read the result of this request. Called on the state that answers it, right before
-    /// [`Service::query`].
+    /// Whether `caller` may read the result of this request. Called on the state that will answer the request, right
+    /// before [`Service::query`].
     fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
@@ -197,12 +199,12 @@ pub trait Service {
         false
     }
 
-    /// The keys of a watch, or the reason why it is refused. A service without events refuses all.
+    /// The keys of a watch, or the reason why it is refused. A service without events refuses all watches.
     fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
         Err(RequestError::Invalid("this service has nothing to watch".to_string()))
     }
 
-    /// Whether a watch stays at a partitioned member, because its client cannot go to another one.
+    /// Whether a watch stays open on a partitioned member, because its client cannot switch to another member.
     fn is_stale_watch(&self, _watch: &[u8]) -> bool {
         false
     }
@@ -232,10 +234,11 @@ pub trait Service {
     fn changes_after(&self, _revision: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
 
     /// Appends the events of a watch, starting at `from`, whose revision is at least [`Service::oldest`]. It adds whole
-    /// revisions, and stops once it has added `room` bytes or taken long. Returns the position to resume at: above
-    /// [`Service::revision`] if no event is left.
+    /// revisions, and stops once it has added `room` bytes or has worked for too long. Returns the position to resume
+    /// at: above [`Service::revision`] if no event is left.
     ///
-    /// A revision of several megabytes may take several calls. A call that ends inside of it adds no other events.
+    /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no other
+    /// events.
     fn events(&self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
         from.revision.max(self.revision().next()).into()
     }
@@ -249,9 +252,9 @@ pub trait Service {
     fn snapshot_begin(&mut self);
 
     /// Appends the next part of the snapshot to `part`: a unit for [`Service::restore`], such as one key with its
-    /// value. Parts depend only on the state when the snapshot started. Each takes time in proportion to its length.
-    /// [`Captured::Skipped`] appends nothing, and more parts may follow. [`Captured::End`] appends nothing and ends the
-    /// snapshot.
+    /// value. Parts depend only on the state when the snapshot started. A call takes time in proportion to the length
+    /// of its part. [`Captured::Skipped`] appends nothing, and more parts may follow. [`Captured::End`] appends nothing
+    /// and ends the snapshot.
     fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
 
     /// Aborts the current snapshot, if there is one.
@@ -271,7 +274,8 @@ pub trait Service {
         self.revision().0
     }
 
-    /// The new cluster starts. Revisions and ids continue at `first`, and no earlier revision can be read or watched.
+    /// Called when the restored cluster starts. Revisions and ids continue at `first`, and no earlier revision can be
+    /// read or watched.
     fn start_restored(&mut self, _first: u64) {}
 }
 

@@ -9,18 +9,19 @@ use core::ops::Range;
 /// writes a second, the old cluster would have to run for five days after the backup to close this gap.
 pub const RESTORE_GAP: u64 = 1 << 32;
 
-/// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The end leaves 2^50
-/// numbers below 2^53, up to which JSON parsers keep integers exact.
+/// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound leaves room for 2^50 more
+/// numbers below 2^53, the limit for exact integers in JSON parsers.
 const PLAUSIBLE: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
-/// The first revision and ids, from the clock. `None` if the clock is implausible, or is behind `highest`, the highest
-/// number of the backup.
+/// The number at which revisions and ids start, derived from the clock. `None` if the clock is implausible, or is
+/// behind `highest`, the highest revision or id in the backup.
 pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
     Some(unix_ns / 1000).filter(|micros| PLAUSIBLE.contains(micros) && *micros > highest)
 }
 
-/// The first revision and ids of a restored cluster. It is above `highest` for any clock, so a wrong one never prevents
-/// a restore. Even then the time is added, so that two restores are unlikely to overlap.
+/// The number at which the revisions and ids of a restored cluster start. It is always above `highest`, so a wrong
+/// clock never prevents a restore. Even a wrong clock's reading is added, so that two restores are unlikely to use the
+/// same numbers.
 pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
     clock_number(highest, unix_ns).unwrap_or(highest + RESTORE_GAP + unix_ns / 1000 % (1 << 40))
 }
@@ -28,7 +29,7 @@ pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
 /// What a restore does with leases and their keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RestoredLeases {
-    /// They stay under new ids, and their TTLs restart.
+    /// Leases are kept under new ids, and their TTLs restart.
     Keep,
     Drop,
 }
@@ -38,9 +39,9 @@ pub enum RestoredLeases {
 pub enum Origin {
     /// An empty state.
     Empty,
-    /// A backup, whose revisions and ids reach up to `highest`. No start is executed yet.
+    /// Restored from a backup whose highest revision or id is `highest`. No start entry has been executed yet.
     Waiting { highest: u64 },
-    /// A backup. The start at `index` has made revisions and ids continue at `first`.
+    /// Restored from a backup. Since the start entry at `index`, revisions and ids continue from `first`.
     Started { index: Index, first: u64 },
 }
 
@@ -49,7 +50,7 @@ impl Origin {
         matches!(self, Origin::Waiting { .. })
     }
 
-    /// The index in the ids of the sessions that are registered at `at`.
+    /// The `index` part of the id of a session that is registered at log index `at`.
     pub(crate) fn session_index(self, at: Index) -> Index {
         match self {
             Origin::Started { index, first } => Index(first + (at.0 - index.0)),
@@ -57,7 +58,7 @@ impl Origin {
         }
     }
 
-    /// The form in a snapshot, which has none for [`Origin::Empty`].
+    /// The encoding in a snapshot. Snapshots omit it for [`Origin::Empty`].
     pub(crate) fn words(self) -> [u64; 2] {
         match self {
             Origin::Empty => [0, 0],
@@ -66,7 +67,8 @@ impl Origin {
         }
     }
 
-    /// Reads that form in the snapshot at `applied`. `None` if no replica can have written it.
+    /// Decodes the origin from a snapshot taken at `applied`. Returns `None` if no replica can have written these
+    /// values.
     pub(crate) fn from_words([index, number]: [u64; 2], applied: Index) -> Option<Self> {
         match Index(index) {
             Index::ZERO => (number < SNAPSHOT_COUNTER_MAX / 2).then_some(Origin::Waiting { highest: number }),

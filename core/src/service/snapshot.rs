@@ -11,9 +11,9 @@
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
 //! same bytes, and a transfer started by one of them can be finished by another.
 //!
-//! A received stream may come from a damaged disk or a faulty peer. Lengths are used only once that many bytes have
-//! arrived, and the state is used only if its hash is the expected one. Every part contributes to that hash, except for
-//! the configurations of later epochs, which the checksum of the snapshot covers.
+//! A received stream may come from a damaged disk or a faulty peer. A length field is acted on only once that many
+//! bytes have arrived, and the state is used only if its hash is the expected one. Every part contributes to that hash,
+//! except for the configurations of later epochs, which the checksum of the snapshot covers.
 
 use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
@@ -46,7 +46,8 @@ struct Head {
 }
 
 impl Head {
-    /// Once a change is committed, the head is followed by the [`Details`] of each configuration.
+    /// Encodes the head. Once a configuration change has been committed, the head is followed by the [`Details`] of
+    /// each configuration.
     fn encode<S: Service>(machine: &Machine<S>, history: &ConfigurationHistory) -> Vec<u8> {
         let (index, log_time, counting) = (machine.applied(), machine.log_time(), machine.counting());
         let split = |(first, Change { epoch, level, draft, disks, addresses })| {
@@ -99,7 +100,8 @@ pub struct Snapshotter {
 pub struct SnapshotError;
 
 impl Snapshotter {
-    /// Starts a snapshot of the current state, in constant time. `history` is that of the log up to this state.
+    /// Starts a snapshot of the current state, in constant time. `history` is the configuration history up to this
+    /// state.
     pub fn begin<S: Service>(machine: &mut Machine<S>, history: &ConfigurationHistory) -> Self {
         machine.snapshot_begin();
         let (index, head) = (machine.applied(), Head::encode(machine, history));
@@ -122,7 +124,7 @@ impl Snapshotter {
     }
 
     /// Passes the next `size` bytes to `take`, or fewer at the end of the stream. Returns `None` if another call is
-    /// needed to complete them, or the stream is over.
+    /// needed to fill the block, or the stream is over.
     pub fn block<S: Service, R>(
         &mut self,
         machine: &mut Machine<S>,
@@ -151,7 +153,7 @@ impl Snapshotter {
     }
 }
 
-/// Appends a part with its length, unless `make` has none.
+/// Appends a part with its length, unless `make` produces no part.
 fn push_part(stream: &mut Vec<u8>, make: impl FnOnce(&mut Vec<u8>) -> Captured) -> Captured {
     let start = stream.len();
     stream.extend_from_slice(&[0; 4]);
@@ -224,8 +226,8 @@ impl<S: Service> Restorer<S> {
         Ok(())
     }
 
-    /// Returns the state of a backup, if it is complete and has the expected index. It has no
-    /// hash to compare, because parts of the snapshot are left out. The caller checks its bytes.
+    /// Returns the state of a backup, if it is complete and has the expected index. There is no state hash to compare,
+    /// because a backup omits parts of the snapshot. The caller verifies the backup's bytes instead.
     pub fn finish_backup(self, index: Index) -> Result<Machine<S>, SnapshotError> {
         let state_hash = self.machine.state_hash();
         self.finish(index, state_hash).map(|(machine, _)| machine)

@@ -47,8 +47,8 @@ impl Default for Encoder {
 
 impl Encoder {
     /// Encodes one frame. The chunks are valid until the next call. Fails if the message is over [`Framed::FRAME_MAX`].
-    /// The replica keeps peer messages below that, and the service keeps replies below it; a client's request may have
-    /// any size.
+    /// The replica keeps peer messages below that limit, and the service keeps replies below it; a client's request may
+    /// have any size.
     pub fn encode<M: Framed>(&mut self, message: &M) -> Result<&[Bytes], FrameError> {
         self.fill(message)?;
         Ok(self.share())
@@ -67,7 +67,7 @@ impl Encoder {
         &self.chunks
     }
 
-    /// Encodes one frame and replaces the last one.
+    /// Encodes one frame, replacing the previous frame in the encoder.
     fn fill<M: Framed>(&mut self, message: &M) -> Result<(), FrameError> {
         self.chunks.clear();
         self.scratch.clear();

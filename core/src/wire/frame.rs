@@ -226,8 +226,8 @@ pub fn decode_frame<M: Framed>(frame: &Bytes) -> Result<M, FrameError> {
 }
 
 /// Reassembles messages from the bytes of one link. It holds at most one unfinished frame, so its memory is bounded by
-/// the limit. The driver decides how many messages may wait behind that, and keeps the bytes that [`FrameReader::read`]
-/// leaves.
+/// the limit. The driver decides how many messages may be queued after decoding, and keeps the bytes that
+/// [`FrameReader::read`] does not consume.
 ///
 /// ```
 /// use iosdb_core::{message::{Admin, ClientRequest}, wire::{Encoder, FrameReader, SmallPayloads}};

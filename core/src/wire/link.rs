@@ -1,8 +1,8 @@
 //! A link between two members: control messages and bulk data on one stream, with control first.
 //!
 //! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
-//! within a [send window](crate::send_window). So a heartbeat waits for one window at most, which is about half the
-//! time between heartbeats, however many batches are queued and however large the buffers on the way are.
+//! within a [send window](crate::send_window). So a heartbeat waits for one send window at most, which takes about half
+//! the time between heartbeats, no matter how many batches are queued and how large the buffers on the way are.
 //!
 //! ```text
 //! byte  0     b6, in place of the first byte of a frame
@@ -10,7 +10,7 @@
 //!       2..6  length, little-endian; zero in an ack
 //!       6..   the next bytes of the stream of bulk frames
 //! ```
-//! A piece has no checksum. A damaged one damages the frame in it, which has one.
+//! A piece has no checksum. Damage to a piece is detected by the checksum of the frame in it.
 
 use super::{FrameError, FrameReader, SmallPayloads};
 use crate::{
@@ -32,7 +32,8 @@ pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
 /// The maximum size of a piece, and the maximum bytes between two acks.
 const PIECE_MAX: usize = 64 << 10;
-/// The largest window in bytes. A link that narrows suddenly has to move this much before the next heartbeat.
+/// The largest send window in bytes. If a link suddenly slows down, it has to carry this many bytes before the next
+/// heartbeat.
 const WINDOW_MAX: u64 = 4 << 20;
 /// Maximum bytes in an outbox.
 pub const OUTBOX_MAX: usize = 64 << 20;
@@ -42,11 +43,11 @@ pub const OUTBOX_MAX: usize = 64 << 20;
 pub struct Outbox<T> {
     /// Each frame with its length.
     frames: VecDeque<(T, usize)>,
-    /// Bytes of the first frame that have left.
+    /// Bytes of the first frame that have been sent.
     offset: usize,
     queued: usize,
     window: SendWindow,
-    /// Bytes that have left since the last piece that wanted an ack, and the time of that piece.
+    /// Bytes sent since the last piece that wanted an ack, and the time of that piece.
     unmarked: u64,
     marked_at: Time,
     marks: u64,
@@ -68,7 +69,7 @@ pub struct Piece<T> {
 }
 
 impl<T> Piece<T> {
-    /// The bytes that precede those of the frame.
+    /// The head of the piece, which is sent before the frame's bytes.
     pub fn head(&self) -> [u8; PIECE_HEAD_LEN] {
         let flags = if self.wants_ack { WANTS_ACK } else { 0 } | if self.has_backlog { HAS_BACKLOG } else { 0 };
         let [a, b, c, d] = (self.range.len() as u32).to_le_bytes();
@@ -83,7 +84,7 @@ impl<T: Clone> Outbox<T> {
         Self { frames: VecDeque::new(), offset: 0, queued: 0, window, unmarked: 0, marked_at: Time::ZERO, marks: 0 }
     }
 
-    /// Bytes that have not left yet.
+    /// Bytes that have not been sent yet.
     pub fn queued(&self) -> usize {
         self.queued
     }
@@ -99,7 +100,8 @@ impl<T: Clone> Outbox<T> {
         fits
     }
 
-    /// The next piece that the window permits. The driver asks until there is none, after each push and each ack.
+    /// The next piece that the send window permits. After each push and each ack, the driver calls this until it
+    /// returns `None`.
     pub fn next(&mut self, now: Time) -> Option<Piece<T>> {
         let (frame, length) = self.frames.front()?;
         let limit = self.window.limit(now);
@@ -107,7 +109,7 @@ impl<T: Clone> Outbox<T> {
         if room == 0 && self.unmarked == 0 {
             return None;
         }
-        // Four acks for each window keep it moving.
+        // Four acks per send window keep data flowing.
         let spacing = (limit as usize / 4).min(PIECE_MAX);
         let range = self.offset..(self.offset + room.min(spacing)).min(*length);
         let (frame, is_last) = ((room > 0).then(|| frame.clone()), range.end == *length);
@@ -145,7 +147,8 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece is complete, with at least one of these flags. The driver sends [`PIECE_ACK`] if that is wanted.
+    /// A piece is complete, with at least one of these flags. The driver sends [`PIECE_ACK`] if the piece asks for an
+    /// ack.
     Piece {
         wants_ack: bool,
         has_backlog: bool,

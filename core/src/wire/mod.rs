@@ -17,13 +17,13 @@
 //!
 //! The head is used only after its checksum is verified, and nothing is allocated until its lengths are within the
 //! reader's limits. Even then memory grows only with bytes that have arrived, so announcing a large frame costs the
-//! receiver nothing. Payloads are never encoded and never copied again: received ones are slices of one buffer, sent
-//! ones are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.
+//! receiver nothing. Payloads are never encoded and never copied again: received payloads are slices of one buffer, and
+//! sent payloads are the same reference-counted [`Bytes`](bytes::Bytes) that the journal and the log hold.
 //!
 //! Every error ends a link. A receiver could skip a frame that it cannot decode, but versions are negotiated by
 //! `Hello`, so such a frame means a broken sender. New variants are only added at the end of a message enum.
 //!
-//! Not here, on purpose: compression, encryption (a driver may run the link over TLS), and resynchronisation after
+//! Deliberately left out: compression, encryption (a driver may run the link over TLS), and resynchronisation after
 //! damage (the link is opened again). Between members, frames with bulk data travel in pieces: see [`Outbox`].
 
 mod encoder;

@@ -54,9 +54,9 @@ impl Framed for PeerMessage {
 
 impl Framed for ClientRequest {
     const KIND: Kind = Kind::Request;
-    /// A request of 2 MiB with its head and header.
+    /// Room for a request of 2 MiB with its head and header.
     const FRAME_MAX: usize = 33 << 16;
-    /// A change with the longest addresses for 16 members.
+    /// Room for a configuration change with the longest addresses for 16 members.
     const HEADER_MAX: usize = 16 << 10;
     /// The tag, the name of the caller's program, and the body. There is no field in which a client could claim a user
     /// or an address.

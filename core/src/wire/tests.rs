@@ -31,7 +31,7 @@ fn head_of(kind: u8, header: u32, payload: u32) -> Vec<u8> {
     head
 }
 
-/// The error of a link that receives `bytes`. It must be final.
+/// The error that a link reports when it receives `bytes`. Further reads must return the same error.
 fn read_error<M: Framed + Debug>(bytes: &[u8]) -> FrameError {
     let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
     let mut rest = bytes;
@@ -74,8 +74,8 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
     }
 }
 
-/// Checks that the samples include every variant: a variant number one higher must not decode. (Zeros decode as any
-/// fields.) In the header, the variant follows `prefix`.
+/// Checks that the samples include every variant: a variant number one higher must not decode. (Zero bytes are a valid
+/// encoding of any field.) In the header, the variant follows `prefix`.
 fn check_complete<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let variants: Vec<u8> =
         messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();

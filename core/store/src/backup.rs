@@ -19,7 +19,7 @@ pub struct BackupFilter {
 }
 
 impl BackupFilter {
-    /// Takes the next bytes of the snapshot, and returns the next ones of the backup.
+    /// Takes the next bytes of the snapshot, and returns the next bytes of the backup.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.stream.extend_from_slice(bytes);
         let (mut kept, mut read) = (Vec::new(), 0);

@@ -144,7 +144,7 @@ pub struct List<'a, T> {
 }
 
 impl<'a, T: Codec<'a>> List<'a, T> {
-    /// The items in these bytes, which may be invalid: then the iterator returns `None` instead of an item.
+    /// Wraps encoded items without validating them. The iterator yields `None` in place of an invalid item.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, item: PhantomData }
     }
@@ -175,7 +175,7 @@ pub fn encode_list<'a, T: Codec<'a>>(items: &[T]) -> Vec<u8> {
     bytes
 }
 
-/// The items of a list. An invalid item is the last one.
+/// An iterator over the items of a list. It ends after the first invalid item.
 pub struct ListIter<'a, T> {
     cursor: Cursor<'a>,
     item: PhantomData<fn() -> T>,

@@ -25,7 +25,7 @@
 //! v3.
 //!
 //! There are two kinds of limits. [`Limits`] may differ between nodes, and only the proposing node applies them. All
-//! others are part of the replicated behaviour: with another [`REPLY_MAX`] at one member, replicas would diverge.
+//! others are part of the replicated behaviour: if one member had a different [`REPLY_MAX`], replicas would diverge.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]

@@ -28,8 +28,8 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
 }
 
-/// Whether a range among these operations ends before its own limit, because the reply is full. Only a request that
-/// writes nothing has such outcomes.
+/// Whether a range among these operations ends before its own limit, because the reply is full. This happens only in
+/// read-only requests.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|both| match both {
         (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),

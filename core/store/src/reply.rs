@@ -29,7 +29,8 @@ pub const REPLY_MAX: usize = 2 << 20;
 /// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
 pub(super) const REQUEST_VISITED_MAX: usize = 100_000;
 /// Maximum bytes of events that the deletions of one revision cause. A watch without previous entries gets them in one
-/// message. Writes are bounded by the length of their request. Previous entries have no bound, so they come in parts.
+/// message. Writes are bounded by the length of their request. The size of previous entries is unbounded, so a watch
+/// that includes them may get a revision in several messages.
 pub(super) const DELETIONS_MAX: usize = 16 << 20;
 
 /// The revisions, version and lease of a key.
@@ -41,7 +42,7 @@ pub struct Metadata {
     pub modified: Revision,
     /// Number of writes since it was created.
     pub version: u64,
-    /// The lease that deletes it, or [`LeaseId::NONE`].
+    /// The lease whose end deletes the key, or [`LeaseId::NONE`].
     pub lease: LeaseId,
 }
 
@@ -54,7 +55,7 @@ pub struct Pair<'a> {
     pub metadata: Metadata,
 }
 
-/// Encoded bytes of a pair besides its key and value.
+/// The encoded size of a pair in bytes, excluding its key and value.
 pub(super) const PAIR_MIN: usize = 40;
 
 impl Pair<'_> {
@@ -136,7 +137,7 @@ pub struct Found<'a> {
     /// The number of keys. Also set for a count-only range.
     pub count: u64,
     pub pairs: List<'a, Pair<'a>>,
-    /// Whether there are more: the limit, or what fits into a reply, was reached.
+    /// Whether more keys remain, because the range's limit or the reply's size limit was reached.
     pub more: bool,
     /// The key at which to continue, if there are more and the result is in the order of keys.
     pub next: &'a [u8],
@@ -167,7 +168,7 @@ pub enum Brief {
     Refused,
     /// The request was executed, at the revision of this answer. Its results are lost, except for this:
     Done {
-        /// Whether the conditions of all its transactions held. Those inside of other transactions do not count.
+        /// Whether the conditions of all top-level transactions held. Nested transactions do not count.
         held: bool,
     },
 }
@@ -175,19 +176,19 @@ pub enum Brief {
 /// The reason why a request was refused when it was executed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExecutionError {
-    /// The bytes are not a valid request, although they have passed the proposing node.
+    /// The bytes are not a valid request, although the proposing node accepted them.
     Malformed,
     /// The request writes this key twice.
     DuplicateKey(Box<[u8]>),
-    /// The key does not exist, and its value or lease is to be kept.
+    /// The put asks to keep the value or lease of a key that does not exist.
     KeyNotFound(Box<[u8]>),
     /// The value of this key is not a decimal number of 64 bits.
     NotANumber(Box<[u8]>),
-    /// The sum is beyond 64 bits.
+    /// The result of the increment overflows 64 bits.
     Overflow(Box<[u8]>),
     /// The lease does not exist, or has expired.
     LeaseNotFound(LeaseId),
-    /// The id is taken.
+    /// A lease with this id already exists.
     LeaseExists(LeaseId),
     /// The revision is compacted. Contains the oldest available revision.
     Compacted(Revision),
@@ -387,7 +388,7 @@ pub(super) struct Writer<'a> {
     bytes_left: usize,
     /// Number of keys that the request may still visit.
     visits_left: usize,
-    /// Bytes of events that it may still cause by deletions.
+    /// Bytes of watch events that the request's deletions may still cause.
     deletion_bytes_left: usize,
 }
 
@@ -398,7 +399,7 @@ impl<'a> Writer<'a> {
         Self { out, start, bytes_left: REPLY_MAX, visits_left: REQUEST_VISITED_MAX, deletion_bytes_left: DELETIONS_MAX }
     }
 
-    /// Replaces everything that was written by the reason for a refusal.
+    /// Discards the reply so far, and writes the reason for a refusal instead.
     pub fn refuse(self, error: &ExecutionError) {
         self.out.truncate(self.start);
         self.out.push(REFUSED);
@@ -514,7 +515,7 @@ impl<'a> Writer<'a> {
 /// Writes the keys of one range or deletion.
 pub(super) struct PairsWriter<'w, 'a> {
     writer: &'w mut Writer<'a>,
-    /// Where the number of keys and the length of their list are filled in at the end.
+    /// The offset of the placeholder for the key count and the list length, which `end` fills in.
     start: usize,
     count: u64,
 }
@@ -524,8 +525,8 @@ impl PairsWriter<'_, '_> {
         self.count
     }
 
-    /// Adds keys to the number only.
-    pub fn count_many(&mut self, keys: u64) {
+    /// Increases the key count without adding pairs.
+    pub fn add_to_count(&mut self, keys: u64) {
         self.count += keys;
     }
 

@@ -91,7 +91,7 @@ pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
     finish(request)
 }
 
-/// Splits a line with one command into words, by the same rules, for commands that are no requests.
+/// Splits a line with one command into words, by the same rules, for commands that are not store requests.
 pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     parser::words(line)
 }
@@ -102,7 +102,7 @@ fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
 }
 
 /// Formats the reply to a request as text for users. A refusal, and a result that did not fit into the reply, are
-/// returned as an error. Writes of the same request have taken effect in the second case.
+/// returned as an error. In the second case, the request's writes have taken effect.
 pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     let outcomes = match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes,

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::Revision;
 
-/// Encoded bytes of the event of a deletion, without the previous entry.
+/// The encoded size of a deletion event in bytes, without the previous entry.
 pub(super) fn deletion_bytes(key: &[u8]) -> usize {
     8 + PAIR_MIN + key.len() + 1 + 4
 }

@@ -79,7 +79,7 @@ fn every_member_applies_a_write_with_its_caller() {
         ClientRequest::new(0, Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload })
             .by(caller.clone())
     };
-    // One batch has them all, and a retry by another caller changes nothing.
+    // All writes go into one batch, and a retry by another caller changes nothing.
     for request in (1..).zip(&callers).map(write) {
         cluster.feed(FOLLOWER, Input::Client { connection: ConnectionId(1), request });
     }

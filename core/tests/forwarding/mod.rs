@@ -8,7 +8,7 @@ use iosdb_core::{
     service::{Access, Applied, BATCH_REPLY_BYTES_MAX, Captured, RequestError, Service},
 };
 
-/// Answers `long` with more than the replies of one batch may have.
+/// Answers `long` with a reply that exceeds the size limit for the replies of one batch.
 #[derive(Clone, Debug)]
 struct Long;
 

@@ -17,7 +17,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// The snapshot of a state that no node has.
+    /// Builds a backup from a given state, instead of copying it from a node.
     pub fn of(mut state: Machine<Store>, history: &ConfigurationHistory) -> Self {
         let mut snapshotter = Snapshotter::begin(&mut state, history);
         let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());

@@ -52,14 +52,14 @@ pub struct Transcript {
     pub hide_sends: bool,
     pub session: Option<SessionId>,
     pub sequence: u64,
-    /// The service's requests, to understand the replies.
+    /// The service's requests, needed to interpret the replies.
     requests: BTreeMap<RequestKey, Bytes>,
     lines: Vec<String>,
     violation: Option<String>,
 }
 
-/// The options of a script's members unless it sets others: small segments, no adaptive thrifty mode, and no reports of
-/// slow requests.
+/// The default options of a script's members: small segments, no adaptive thrifty mode, and no reports of slow
+/// requests.
 fn plain_options() -> Options {
     Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },

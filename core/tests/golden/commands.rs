@@ -301,7 +301,7 @@ fn change(cluster: &mut Cluster, id: NodeId, settings: &[&str]) -> Result<(), St
             _ => return Err(format!("`{word}` changes nothing")),
         }
     }
-    // Scripts are about the checks of the leader, so those of the client are left out.
+    // Scripts test the leader's checks, so the client's checks are skipped.
     let mut roster = cluster.node(id)?.roster();
     for learner in edit.add.union(edit.replace).iter().filter(|learner| cluster.is_up(*learner)) {
         let nonce = DiskNonce(u128::from(learner.0) + 101);

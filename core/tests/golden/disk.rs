@@ -59,7 +59,8 @@ impl Disk {
         self.cached.extend(unsynced);
     }
 
-    /// The power fails after the process has died. Unsynced writes are lost, or half of each piece if `torn`.
+    /// The power fails after the process has died. Unsynced writes are lost, or only half of each write is lost if
+    /// `torn`.
     pub fn power_lost(&mut self, torn: bool) {
         let lost = std::mem::take(&mut self.cached);
         for action in lost.into_iter().filter(|_| torn) {
@@ -93,7 +94,8 @@ impl Disk {
         true
     }
 
-    /// Flips a bit in the newest record of `index`: in its body, its header, its id slot, or in both of the latter.
+    /// Flips a bit in the newest record of `index`: in its body, its header, its id slot, or both the header and the id
+    /// slot.
     pub fn rot_record(&mut self, index: Index, part: &str) -> Result<(), String> {
         let record = |fact: &Fact| match fact {
             Fact::Accepted { index: found, .. } | Fact::Committed { index: found, .. } => *found == index,

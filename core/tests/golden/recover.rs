@@ -25,7 +25,7 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-/// Rebuilds the state from these disks. `lost=n1` gives up the disk of n1.
+/// Rebuilds the state from these disks. `lost=n1` declares the disk of n1 lost.
 pub fn recover(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let mut recovery = Recovery::default();
     let mut lost = NodeSet::EMPTY;

@@ -64,7 +64,7 @@ impl StepObserver for DiskLog {
     }
 }
 
-/// A cluster of one member that is down, with the directory in `text`, or else with a new one.
+/// A cluster of one member that is down, with the directory in `text`, or with a new directory if `text` is `None`.
 fn cluster(text: Option<&str>) -> Cluster {
     let mut cluster = Cluster::formatted(genesis(), Options::default(), Store::default(), DiskLog::default());
     if let Some(text) = text {

@@ -4,7 +4,8 @@ use super::*;
 use iosdb_core::{Addresses, Index, ReadDisk, Sequence, message::Body};
 use iosdb_store::Operation;
 
-/// A directory with a snapshot, changes before and after it, and the keys that the tests expect, as text.
+/// The text form of a data directory that has a snapshot, changes before and after it, and the keys that the tests
+/// expect.
 pub fn directory(level: u32) -> String {
     let mut cluster = cluster(None);
     restart(&mut cluster, level).unwrap();

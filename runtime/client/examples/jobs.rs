@@ -16,7 +16,7 @@ fn owner_key(job: &[u8]) -> Vec<u8> {
     [b"owner-of/", job].concat()
 }
 
-/// Takes the first job that exists and has no owner. It stays taken until the lease ends.
+/// Takes the first job that exists and has no owner. The job stays taken until the lease ends.
 pub fn take(store: &Store, worker: &str, lease: LeaseId) -> Result<Option<Job>, StoreError> {
     for (job, description) in store.range("jobs/").entries()? {
         let owner = owner_key(&job);

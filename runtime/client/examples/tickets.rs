@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, error::Error, time::Duration};
 pub fn draw(store: &Store) -> Result<i64, StoreError> {
     loop {
         match store.increment("tickets", 1) {
-            // The number may be drawn, but is not handed out. So numbers may be missing, but none is drawn twice.
+            // The increment may have happened. Retrying can skip a number, but never returns one twice.
             Err(StoreError::Unknown(_)) => {}
             result => return result,
         }

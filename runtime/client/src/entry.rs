@@ -14,7 +14,7 @@ pub struct Value {
     pub modified: Revision,
     /// The number of writes since the key was created.
     pub version: u64,
-    /// The lease that deletes the key, or [`LeaseId::NONE`].
+    /// The lease that the key is attached to, or [`LeaseId::NONE`].
     pub lease: LeaseId,
 }
 
@@ -41,14 +41,14 @@ pub struct LeaseInfo {
     pub keys: Vec<Vec<u8>>,
 }
 
-/// What a client knows about its own lease or lock. It stops relying on a lease before the cluster expires it.
+/// What a client knows about its own lease or lock. The client stops relying on a lease before the cluster expires it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseState {
-    /// It is held for at least this time, and longer if the next refresh succeeds.
+    /// The lease is held for at least this time, and longer if the next refresh succeeds.
     Held(Duration),
-    /// It is still held for this time, but the cluster does not answer. Finish soon.
+    /// The lease is still held for this time, but the cluster does not answer. Finish the work that needs it soon.
     AtRisk(Duration),
-    /// Another client may hold it. Stop at once.
+    /// Another client may hold the lease or lock. Stop the work that needs it at once.
     Lost,
 }
 

@@ -16,7 +16,7 @@ pub enum StoreError {
     Refused(ExecutionError),
     /// An argument is invalid, so nothing was sent.
     Invalid(String),
-    /// A lock, a permit, leadership or a lease was not obtained, for this reason.
+    /// A lock, a permit, leadership or a lease was not obtained. The text gives the reason.
     NotObtained(String),
     /// This client is no longer the leader of the election.
     Lost,
@@ -26,7 +26,7 @@ pub enum StoreError {
     Unknown(WhyUnknown),
     /// The client's background thread has failed while the request was in progress.
     Stopped,
-    /// The answer does not fit the request: the cluster replicates another service than the store.
+    /// The answer does not match the request: the cluster replicates a service other than the store.
     UnexpectedReply,
     /// The first reply was lost, and was too long for the cluster to keep. The retry got only this summary.
     ReplyLost(Brief),

@@ -27,11 +27,11 @@
 //! prevents a write from being executed twice. After an error, [`StoreError::effect`] says whether the write was done,
 //! not done, or has an unknown outcome.
 //!
-//! Benchmarks, and clients of other services than the store, use the module [`driver`].
+//! Benchmarks, and clients of services other than the store, use the module [`driver`].
 
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
-// The blocking store runs the same futures.
+// The blocking store runs the futures of this module, so it is compiled even without the feature `tokio`.
 #[cfg(not(any(feature = "tokio", doc)))]
 #[allow(dead_code, unused_imports, reason = "its guards replace a few methods of the async ones")]
 mod asynchronous;

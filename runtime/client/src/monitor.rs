@@ -7,11 +7,12 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// The side that waits. Any number of futures can wait at a time.
+/// The waiting side of the shared value. Any number of futures can wait at a time.
 #[derive(Debug)]
 pub struct Monitor<T>(Arc<Mutex<State<T>>>);
 
-/// The side that updates. Dropping it ends all waits, so no future hangs after the background thread has ended.
+/// The updating side of the shared value. Dropping it ends all waits, so no future hangs after the background thread
+/// has ended.
 #[derive(Debug)]
 pub struct Publisher<T>(Monitor<T>);
 
@@ -26,7 +27,7 @@ struct State<T> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct WaiterId(u64);
 
-/// The waiter of [`Monitor::poll`].
+/// The waiter id that [`Monitor::poll`] uses.
 const STREAM: WaiterId = WaiterId(0);
 
 pub fn monitor<T>(value: T) -> (Publisher<T>, Monitor<T>) {
@@ -80,7 +81,7 @@ impl<T> Monitor<T> {
     }
 }
 
-/// Removes the waker of a future that is dropped. Otherwise `select!` in a loop would pile them up.
+/// Removes the waker of a future that is dropped. Otherwise `select!` in a loop would accumulate wakers.
 struct Waiter<'a, T> {
     monitor: &'a Monitor<T>,
     id: WaiterId,

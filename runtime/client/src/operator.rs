@@ -14,12 +14,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for the roster of one member, so that a hung member does not use up the overall timeout.
 const ROSTER_TIMEOUT: Span = Span::secs(1);
 
-/// The reason why a cluster does not have the configuration that was asked for.
+/// The reason why a configuration change has failed.
 #[derive(Debug)]
 pub enum ChangeError {
     /// No leader was found. Nothing was changed.
     Unreachable(String),
-    /// The edit does not fit the cluster. Nothing was changed.
+    /// The edit is not valid for the current configuration. Nothing was changed.
     Edit(EditError),
     /// The leader has refused, or another change came first.
     NotDone(String),
@@ -60,7 +60,7 @@ pub struct Changed {
 #[derive(Debug)]
 pub struct Operator {
     cluster: ClusterId,
-    /// The given endpoints and the client addresses of all members seen, the leader's first.
+    /// The given endpoints and the client addresses of all members seen. The leader's address comes first.
     endpoints: VecDeque<String>,
     /// Why members did not answer when the roster was last read.
     errors: Vec<String>,
@@ -80,7 +80,7 @@ impl Operator {
         Ok(Self { cluster, endpoints: endpoints.into(), errors: Vec::new(), clock, timeout, deadline: Time::ZERO })
     }
 
-    /// The roster of the leader. Without one, that of a member in the latest epoch.
+    /// Returns the leader's roster. If no leader is found, returns the roster of a member in the latest epoch.
     pub fn roster(&mut self) -> Result<Roster, ChangeError> {
         let (mut newest, mut index): (Option<Roster>, usize) = (None, 0);
         self.errors.clear();
@@ -122,8 +122,8 @@ impl Operator {
         self.change_if(edit, force, |_, _| Ok(()))
     }
 
-    /// Like [`Operator::change`], but gives up if `check` refuses the change. That is called once, before the change is
-    /// first proposed.
+    /// Like [`Operator::change`], but gives up if `check` refuses the change. `check` is called once, before the change
+    /// is first proposed.
     pub fn change_if(
         &mut self,
         edit: &Edit,
@@ -158,7 +158,8 @@ impl Operator {
         }
     }
 
-    /// Asks the leader, whose roster this is, for the change. Fails if it has certainly not proposed it.
+    /// Asks the leader that reported `roster` to propose the change. Fails only if the change was certainly not
+    /// proposed.
     fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), String> {
         match self.ask_leader(&ClientRequest::new(0, Admin::ChangeMembers { change: Box::new(change.clone()), force }))
         {
@@ -173,8 +174,8 @@ impl Operator {
         ask_member(self.cluster, self.endpoints[0].as_str(), request, left)
     }
 
-    /// Waits until the epoch of `change` is in force. If the change names the disks, that includes the first entry
-    /// of the epoch: only then may the disks of removed members be destroyed.
+    /// Waits until the epoch of `change` is in force. If the change names the disks, this also waits for the first
+    /// entry of the epoch: only then may the disks of removed members be destroyed.
     fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
         // The last refusal may have come just before the timeout.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);

@@ -1,11 +1,12 @@
-//! Transactions and their results. Conditions and operations are encoded when they are made, so they borrow nothing.
+//! Transactions and their results. Conditions and operations are encoded when they are constructed, so they borrow
+//! nothing.
 
 use crate::entry::{Entry, entries, entry};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store as store;
 use iosdb_store::{Keys, List, OperationReply, Range, Relation, Target, encode_list};
 
-/// Conditions, and operations that take effect together. [`Store::commit`](crate::Store::commit) executes it.
+/// A list of conditions and operations that is executed atomically by [`Store::commit`](crate::Store::commit).
 ///
 /// ```
 /// use iosdb_client::{Compare, Operation, Transaction};
@@ -134,7 +135,8 @@ impl Operation {
         store::Operation::put_with_lease(key.as_ref(), value.as_ref(), lease).into()
     }
 
-    /// Creates a unique key that begins with `prefix`. Later ones sort after it, as the items of a queue do.
+    /// Creates a unique key that begins with `prefix`. Keys that are created later sort after it, as the items of a
+    /// queue do.
     pub fn put_sequential(prefix: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Self {
         store::Operation::PutSequential { prefix: prefix.as_ref(), value: value.as_ref(), lease: LeaseId::NONE }.into()
     }
@@ -186,7 +188,7 @@ pub struct Committed {
 pub enum OperationResult {
     /// The entries that a read has found.
     Found(Vec<Entry>),
-    /// A put. `previous` is set only if an operation of the crate `iosdb-store` has asked for it.
+    /// The result of a put. `previous` is set only if an operation of the crate `iosdb-store` has asked for it.
     Written { previous: Option<Entry> },
     /// The number of deleted keys. `previous` is filled only on request, as for a put.
     Deleted { count: u64, previous: Vec<Entry> },

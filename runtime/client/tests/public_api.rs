@@ -1,14 +1,15 @@
-//! What the crate promises its users without a cluster: few dependencies, short examples, and helpful first errors.
+//! Tests that need no cluster. They check that the crate has few dependencies, short examples, and helpful errors for
+//! beginners.
 
 use iosdb_client::{Effect, Store, StoreError};
 use std::{collections::BTreeSet, net::TcpListener, process::Command, time::Duration};
 
-/// The most crates that a program with this client and tokio's macros may need, itself included.
+/// Maximum number of crates in a program that uses this client and tokio's macros, including the program itself.
 const CRATES_MAX: usize = 45;
 
 #[test]
 fn program_on_tokio_needs_few_crates() {
-    // The dependencies for tests are those of such a program.
+    // The dev-dependencies of this crate match the dependencies of such a program.
     let arguments = "tree --offline -p iosdb-client --features tokio -e normal,build,dev --prefix none";
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(arguments.split(' ')).current_dir(env!("CARGO_MANIFEST_DIR"));

@@ -27,7 +27,7 @@ struct Peer {
 struct Node {
     listener: TcpListener,
     peers: Vec<Peer>,
-    /// The cluster that it reports on new connections.
+    /// The cluster id that the node reports on new connections.
     cluster: ClusterId,
 }
 
@@ -38,7 +38,7 @@ impl Node {
         Self { listener, peers: Vec::new(), cluster: ClusterId(1) }
     }
 
-    /// Accepts connections and reads requests. Answers registrations, and keeps writes.
+    /// Accepts connections and reads requests. Answers registrations, and stores writes without answering them.
     fn turn(&mut self) {
         while let Ok((socket, _)) = self.listener.accept() {
             socket.set_nonblocking(true).unwrap();
@@ -183,7 +183,7 @@ fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
     submit(&mut driver, Span::secs(30));
     until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
 
-    // Another cluster takes the address of the node before the second lane has connected.
+    // Another cluster takes over the address of the node before the second lane has connected.
     node.cluster = ClusterId(2);
     node.peers.clear();
     let second = submit(&mut driver, Span::millis(200));

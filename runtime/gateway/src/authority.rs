@@ -8,30 +8,31 @@
 //! ```text
 //! frame  length u24  type u8  flags u8  stream u32  payload
 //! ```
-//! Only frames that begin a request are changed, and those that cancel one are noticed. The headers are compressed
-//! (HPACK): a field is either the index of an earlier one, or a name and a value, which both sides then remember. So
-//! only the first request of a connection has the authority itself. The constant is not longer than what it replaces,
-//! so this side forgets no field before the client does, and every index has the same meaning for both.
+//! The filter changes only frames that begin a request. It also records whether a request was cancelled. The headers
+//! are compressed (HPACK): a field is either the index of an earlier one, or a name and a value, which both sides then
+//! remember. So only the first request of a connection has the authority itself. The constant is not longer than what
+//! it replaces, so the server evicts no field from its table before the client does, and every index has the same
+//! meaning for both.
 
 use bytes::{BufMut, BytesMut};
 use http::uri::Authority;
 use std::ops::Range;
 
-/// The bytes before the first frame.
+/// Length of the connection preface, which precedes the first frame.
 const PREFACE: usize = 24;
 const FRAME_HEAD: usize = 9;
-/// Longer frames are invalid, because this side has not allowed them.
+/// Maximum length of a frame. Longer frames are invalid, because this server never raises the limit.
 const FRAME_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
-/// The index of the name `:authority`.
+/// The index of the name `:authority` in HPACK's static table.
 const AUTHORITY: usize = 1;
 /// The encoded replacement of an invalid authority: a length and a letter.
-const CONSTANT: [u8; 2] = [1, b'h'];
-/// The characters of HPACK's Huffman code (RFC 7541, appendix B) that hosts need: the length of a code in bits, the
-/// first code, and the characters that have it and the following ones.
+const REPLACEMENT: [u8; 2] = [1, b'h'];
+/// The characters of HPACK's Huffman code (RFC 7541, appendix B) that host names need. Each row has a code length in
+/// bits, a first code, and the characters with consecutive codes from that one on.
 const HUFFMAN: [(u32, u32, &[u8]); 5] = [
     (5, 0x00, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
@@ -40,7 +41,7 @@ const HUFFMAN: [(u32, u32, &[u8]); 5] = [
     (13, 0x1ffb, b"[]"),
 ];
 
-/// The received bytes of one connection.
+/// Filters the received bytes of one connection.
 #[derive(Debug)]
 pub(crate) struct Filter {
     /// Number of further bytes that pass through unchanged.
@@ -106,21 +107,21 @@ fn replace_authority(frame: &[u8], out: &mut BytesMut) {
     let Some(value) = value.filter(|value| !is_valid(&frame[value.clone()])) else {
         return out.extend_from_slice(frame);
     };
-    let length = frame.len() - FRAME_HEAD - value.len() + CONSTANT.len();
+    let length = frame.len() - FRAME_HEAD - value.len() + REPLACEMENT.len();
     out.extend_from_slice(&(length as u32).to_be_bytes()[1..]);
     out.put(&frame[3..value.start]);
-    out.put(&CONSTANT[..]);
+    out.put(&REPLACEMENT[..]);
     out.put(&frame[value.end..]);
 }
 
-/// Whether an encoded value with its length is an authority that `h2` accepts.
+/// Whether `value`, an HPACK string with its length prefix, is an authority that `h2` accepts.
 fn is_valid(value: &[u8]) -> bool {
     let Some((_, at)) = decode_integer(value, 0, 7) else { return false };
     let text = if value[0] & 0x80 == 0 { Some(value[at..].to_vec()) } else { huffman_decoded(&value[at..]) };
     text.is_some_and(|text| Authority::try_from(text).is_ok())
 }
 
-/// `None` if the text has a character that is not in [`HUFFMAN`].
+/// Decodes Huffman-coded text. Returns `None` if it has a character that is not in [`HUFFMAN`].
 fn huffman_decoded(bytes: &[u8]) -> Option<Vec<u8>> {
     let (mut text, mut code, mut length) = (Vec::new(), 0u32, 0);
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| u32::from(byte >> shift & 1))) {
@@ -228,9 +229,9 @@ mod tests {
     #[test]
     fn only_the_authority_of_a_request_is_replaced() {
         let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-        // A method, a name and value, the authority, and another field.
+        // The fields are a method, a literal name and value, the authority, and one more field.
         let fields = |authority: &[u8]| [&[0x83, 0x40, 1, b'a', 2, b'b', b'c', 0x41][..], authority, &[0x84]].concat();
-        let (before, after) = (fields(b"\x0ahttp://a:1"), fields(&CONSTANT));
+        let (before, after) = (fields(b"\x0ahttp://a:1"), fields(&REPLACEMENT));
         let others = [frame(0, 0, &before), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
         for (flags, head, tail) in [
             (0, &b""[..], &b""[..]),
@@ -246,7 +247,7 @@ mod tests {
 
     #[test]
     fn valid_authority_is_kept() {
-        // The second one is an example of RFC 7541.
+        // The second valid authority is an example from RFC 7541.
         let example = b"\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
         assert_eq!(huffman_decoded(&example[1..]).unwrap(), b"www.example.com");
         for value in [&b"\x0a[::1]:2379"[..], example] {

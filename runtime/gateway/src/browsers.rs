@@ -1,18 +1,18 @@
-//! Protects data from foreign web pages. Every program that can open this port may use it. But a web page can also
-//! make its reader's browser open it, from inside the network. So requests of pages from other sites neither read nor
-//! write data.
+//! Protects data from foreign web pages. Any program that can connect to this port may use it. But a web page can also
+//! make its visitor's browser connect, from inside the network. So requests from pages of other sites may neither read
+//! nor write data.
 //!
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
 //!   `Referer` or `Sec-Fetch-Site`, but each of them is missing in some requests. All that are present must match,
 //!   and a write needs at least one: an `<img>` on a page without referrer can send a GET with none of them.
-//! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and then counts
-//!   as same-origin. Its requests have that name as `Host`. So the `Host` must be an IP address, which no page can
-//!   rebind, or a name from the configuration.
+//! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
+//!   then counts as same-origin. Its requests have that name as `Host`. So the `Host` must be an IP address, which no
+//!   page can rebind, or a name from the configuration.
 //!
-//! Programs are not restricted, because behind load balancers and service names they send any `Host`. They are told
-//! apart by `Accept-Language`, which every browser sends and a page cannot remove. The `fetch` of Node.js and Deno
-//! sends such headers too, but in combinations that no page can cause.
+//! Programs are not restricted, because behind load balancers and service names they send any `Host`. Browsers are told
+//! apart from programs by `Accept-Language`, which every browser sends and a page cannot remove. The `fetch` of Node.js
+//! and Deno sends such headers too, but in combinations that no page can cause.
 
 use http::{HeaderValue, Method, Request, header::HOST};
 use iosdb_core::service::Access;
@@ -59,7 +59,7 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     // A browser sends `Sec-Fetch-Mode` only together with `Sec-Fetch-Site`, and a page can neither set nor remove them.
     let has_only_mode = headers.contains_key("sec-fetch-mode");
-    // A script in a page can choose this language, but then its browser adds `Origin`, except to GET and HEAD.
+    // A script in a page can set the language to `*`, but then its browser adds `Origin`, except to GET and HEAD.
     let has_any_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
     has_origin_header(request) || (headers.contains_key("accept-language") && !has_only_mode && !has_any_language)

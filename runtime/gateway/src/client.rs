@@ -34,7 +34,7 @@ pub struct Client {
     pipe: Pipe,
     connection: Connection<Pipe, Bytes>,
     sender: SendRequest<Bytes>,
-    /// The server's URL without a path, which each request names.
+    /// The server's URL without a path, which is part of each request.
     url: String,
 }
 
@@ -60,7 +60,7 @@ impl CallError {
         Self::new(Code::OutOfRange, COMPACTED.text)
     }
 
-    /// Whether the server is unavailable, whatever the request was.
+    /// Whether the error means that the server is unavailable, regardless of the request.
     pub fn is_lost(&self) -> bool {
         self.code == Code::Unavailable
     }
@@ -125,7 +125,7 @@ impl Client {
         self.pipe.take_output()
     }
 
-    /// Starts a call. Returns `None` while the server accepts no further stream.
+    /// Starts a call. Returns `None` while the server accepts no more streams.
     pub fn open(&mut self, path: &str, headers: &[(&'static str, &str)]) -> Result<Option<ClientCall>, CallError> {
         match self.sender.poll_ready(&mut context()) {
             Poll::Pending => return Ok(None),

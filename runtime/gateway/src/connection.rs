@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 /// The first bytes of a connection that speaks HTTP/2. No method of HTTP/1.1 begins with them.
 const HTTP2: &[u8] = b"PRI";
-/// All bytes that such a client sends before its first frame.
+/// The preface that an HTTP/2 client sends before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The requests that a connection may make. Health checks and metrics are in every scope.
@@ -31,12 +31,12 @@ pub(crate) struct Connection {
     pub scope: Scope,
     /// The client's address and user, and the user agent of its last request.
     pub caller: Caller,
-    /// Bytes in its buffers after the last turn.
+    /// Bytes in the connection's buffers after the last turn.
     pub memory: usize,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
     names: Rc<Names>,
-    /// Received bytes until the protocol is known.
+    /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
     has_ended: bool,
     protocol: Option<Box<dyn Protocol>>,
@@ -82,7 +82,7 @@ impl Connection {
         }
     }
 
-    /// Whether the client has begun the HTTP/2 preface, and has no response yet.
+    /// Whether the client has begun to send the HTTP/2 preface, and has received no response yet.
     pub fn begins_http2(&self) -> bool {
         self.first_bytes.starts_with(HTTP2)
     }
@@ -102,7 +102,7 @@ impl Connection {
 
     /// Detects the protocol, once enough bytes have arrived.
     fn detect_protocol(&mut self, opened_at: Time) -> Option<Box<dyn Protocol>> {
-        // The buffers of `h2` are large, so a client that stops within the preface gets none.
+        // The buffers of `h2` are large, so they are allocated only once the preface is complete.
         if self.first_bytes.len() < PREFACE.len() && PREFACE.starts_with(&self.first_bytes) {
             return None;
         }

@@ -138,7 +138,8 @@ impl From<WhyNotDone> for Error {
     }
 }
 
-/// The revision and the store's reply. A request whose outcome is unknown has timed out: it may have taken effect.
+/// Converts an outcome to the revision and the store's reply. An unknown outcome becomes a timeout error, because the
+/// request may have taken effect.
 pub(crate) fn result_of(outcome: Outcome) -> Result<(Revision, Bytes), Error> {
     match outcome {
         Outcome::Done { revision, reply } => Ok((revision, reply)),

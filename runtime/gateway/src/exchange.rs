@@ -1,4 +1,5 @@
-//! One request other than gRPC, and its response. HTTP/1.1 and HTTP/2 share this, so both give the same answers.
+//! One HTTP request that is not a gRPC call, and its response. HTTP/1.1 and HTTP/2 share this code, so both give the
+//! same answers.
 //!
 //! A request to the JSON gateway becomes a call. The driver answers all others.
 
@@ -19,7 +20,8 @@ use std::collections::VecDeque;
 
 /// Largest body of a request. In JSON, messages take a third more than [`crate::transport::MESSAGE_MAX`].
 pub(crate) const BODY_MAX: usize = 3 << 20;
-/// The same at an address for monitoring. No page needs a body, but a misdirected call is told where to go.
+/// Largest body of a request at the monitoring address. No page needs a body, but a small one is accepted so that a
+/// misdirected call can be told where to go.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
@@ -27,7 +29,8 @@ const REPLY_MAX: usize = 16 << 20;
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
 pub(crate) const HEADER_COUNT_MAX: usize = 100;
 
-/// Bytes that the head of a request takes in memory. HTTP/2 can send a header in one byte.
+/// Bytes that the head of a request takes in memory. This can exceed the bytes received, because HTTP/2 can encode a
+/// header in one byte.
 pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
     const ENTRY_BYTES: usize = 160;
     let headers = head.headers.iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
@@ -46,7 +49,8 @@ pub(crate) struct Exchange {
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
     pub is_complete: bool,
-    /// The length of the body, if it is known in advance. Streams have none, so that each line is a chunk.
+    /// The length of the body, if it is known in advance. Streams have none, so that each line is sent as its own
+    /// chunk.
     pub length: Option<usize>,
     /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,
@@ -111,7 +115,7 @@ impl Exchange {
         }
     }
 
-    /// Takes a message of the call's reply.
+    /// Adds one message of the call's reply to the response.
     pub fn send(&mut self, message: Bytes) {
         let Some((method, reply)) = &mut self.call else { return };
         if !method.is_server_streaming {
@@ -126,7 +130,7 @@ impl Exchange {
         self.parts.push_back((line.into(), length));
     }
 
-    /// Takes the result of the call.
+    /// Ends the response with the result of the call.
     pub fn finish(&mut self, result: Result<(), Error>) {
         let Some((method, reply)) = self.call.take() else { return };
         let result = match result {

@@ -25,8 +25,8 @@ use std::{
     rc::Rc,
 };
 
-/// Bytes that one turn decompresses. gzip expands data up to a thousand times, so the limit on what the driver reads
-/// in one turn does not bound this work.
+/// Maximum bytes that one turn decompresses. gzip expands data up to a thousand times, so the limit on what the driver
+/// reads in one turn does not bound this work.
 const DECOMPRESSED_PER_TURN: usize = 4 << 20;
 
 /// Limits for all clients together.
@@ -34,7 +34,7 @@ const DECOMPRESSED_PER_TURN: usize = 4 << 20;
 pub struct Limits {
     /// Maximum number of concurrent calls, including watch streams. Further calls are refused.
     pub calls: usize,
-    /// Bytes of one reply. The driver bounds the sum: see [`Gateway::memory`].
+    /// Maximum bytes of one reply. The driver limits the total of all replies: see [`Gateway::memory`].
     pub reply: usize,
 }
 
@@ -55,8 +55,8 @@ pub struct HttpRequest {
 
 /// Serves the clients of etcd at one member.
 ///
-/// Its driver calls [`Gateway::turn`] whenever it has delivered something, and at [`Gateway::deadline`]. Then it
-/// passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
+/// Its driver calls [`Gateway::turn`] whenever it has delivered something, and at [`Gateway::deadline`]. Then the
+/// driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
 /// [`Gateway::take_unsent`] names.
 pub struct Gateway {
     limits: Limits,
@@ -77,7 +77,7 @@ pub struct Gateway {
     call_of: BTreeMap<StreamId, CallId>,
     requests: Vec<HttpRequest>,
     outcomes: Vec<(HttpRequestId, Outcome)>,
-    /// Requests without a response, given to the driver or not.
+    /// Requests that have no response yet, whether or not the driver has taken them.
     unanswered: BTreeSet<StreamId>,
     /// Number of calls and unanswered requests of each connection that has any.
     busy: BTreeMap<ConnectionId, usize>,
@@ -128,7 +128,7 @@ impl Gateway {
 
     // ---- Connections.
 
-    /// Takes a new connection. Its number must not have been used before.
+    /// Adds a new connection. Its number must not have been used before.
     pub fn connect(&mut self, connection: ConnectionId) {
         self.connections.insert(connection, Connection::new(self.names.clone()));
         self.active.insert(connection);
@@ -141,7 +141,8 @@ impl Gateway {
         }
     }
 
-    /// Sets the address and the user of a connection's requests. The gateway adds the user agent as their program.
+    /// Sets the address and the user of a connection's requests. The gateway adds the user agent as the name of the
+    /// calling program.
     pub fn set_caller(&mut self, connection: ConnectionId, caller: Caller) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.caller = caller;
@@ -162,7 +163,7 @@ impl Gateway {
         self.connections[&connection].scope
     }
 
-    /// Takes received bytes.
+    /// Buffers bytes received on a connection.
     pub fn receive(&mut self, connection: ConnectionId, bytes: &[u8]) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.receive(bytes);
@@ -195,7 +196,8 @@ impl Gateway {
         self.connections.get(&connection).and_then(Connection::deadline)
     }
 
-    /// Handles the timeout of a connection. Returns whether the client gets a grace period to close it.
+    /// Handles the timeout of a connection. Returns whether the client gets a grace period to close the connection
+    /// itself.
     pub fn retire(&mut self, now: Time, connection: ConnectionId) -> bool {
         let is_retiring = self.protocol_mut(connection).is_some_and(|protocol| protocol.retire(now));
         if is_retiring {
@@ -262,7 +264,7 @@ impl Gateway {
         all
     }
 
-    /// Requests for the driver. It must answer each, sooner or later.
+    /// Takes the requests that the driver has to answer. It must eventually answer each one.
     pub fn take_requests(&mut self) -> Vec<HttpRequest> {
         std::mem::take(&mut self.requests)
     }
@@ -282,8 +284,8 @@ impl Gateway {
         }
     }
 
-    /// Executes a request of the service that the driver needs for its answer to `id`. Its outcome is among
-    /// [`Gateway::take_outcomes`] after a later turn, at `deadline` at the latest.
+    /// Executes a request of the service that the driver needs for its answer to `id`. [`Gateway::take_outcomes`]
+    /// returns its outcome after a later turn, at `deadline` at the latest.
     pub fn execute(
         &mut self,
         now: Time,
@@ -301,7 +303,7 @@ impl Gateway {
         std::mem::take(&mut self.outcomes)
     }
 
-    /// Connections with output, each once.
+    /// Takes the set of connections that have output to send.
     pub fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {
         std::mem::take(&mut self.unsent)
     }
@@ -338,7 +340,7 @@ impl Gateway {
         self.calls.take_inputs(node);
     }
 
-    /// Takes a response of the node on a local connection.
+    /// Handles a response from the node on a local connection.
     pub fn node_responded(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
         self.calls.node_responded(now, connection, response);
     }
@@ -402,7 +404,8 @@ impl Gateway {
     fn advance(&mut self, now: Time, number: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let mut events = Vec::new();
-        // A client of gRPC sends calls to every member that answers its preface, and does not repeat a refused write.
+        // Do not answer the preface while starting: a gRPC client would then send calls here, and it does not retry a
+        // refused write.
         let is_early = connection.begins_http2() && !self.calls.has_member() && connection.scope != Scope::Monitoring;
         let result =
             if is_early { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
@@ -443,7 +446,7 @@ impl Gateway {
         }
     }
 
-    /// Counts the end of a call or request of a connection.
+    /// Records that one call or request of a connection has ended.
     fn decrement_busy(&mut self, connection: ConnectionId) {
         if let Some(count) = self.busy.get_mut(&connection) {
             *count -= 1;

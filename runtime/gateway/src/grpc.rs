@@ -29,7 +29,7 @@ pub(crate) fn is_compressed(data: &[u8]) -> bool {
     data.first() == Some(&1)
 }
 
-/// Decompresses a message into `plain`. It stops after `limit` bytes, whatever the message claims.
+/// Decompresses a message into `plain`. It stops after `limit` bytes, whatever length the message declares.
 pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
     let mut decoder = GzDecoder::new(message).take(limit as u64 + 1);
     match decoder.read_to_end(plain) {

@@ -1,4 +1,4 @@
-//! One connection: HTTP/1.1 as a state machine over bytes.
+//! One HTTP/1.1 connection, as a state machine over bytes.
 //!
 //! `hyper` reads from and writes to a [`Pipe`]. It passes each request to a [`Handler`], and waits for the [`Exchange`]
 //! to have a response. Requests on one connection are served one after the other.
@@ -43,7 +43,7 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 struct CurrentRequest {
     /// Number of requests so far.
     number: u32,
-    /// Bytes of the head, and the body, of a request that is still arriving.
+    /// Size of the head of a request that is still arriving. The next field holds its body so far.
     head_bytes: usize,
     body: Vec<u8>,
     /// A complete request that waits to be served.
@@ -51,12 +51,12 @@ struct CurrentRequest {
     exchange: Exchange,
     /// The status of the response, until it is reported as an event.
     status: Option<StatusCode>,
-    /// Length of the messages that were sent since the last event.
+    /// Bytes of reply messages that were sent since the last event.
     taken: usize,
     is_serving: bool,
 }
 
-/// Receives the requests of a connection from `hyper`, with bodies up to this length.
+/// Receives the requests of a connection from `hyper`. The second field is the maximum length of a body.
 struct Handler(Rc<RefCell<CurrentRequest>>, usize);
 
 impl Service<Request<Incoming>> for Handler {
@@ -89,7 +89,7 @@ impl Service<Request<Incoming>> for Handler {
     }
 }
 
-/// Reads the body of the current request. Returns whether that is the whole body: it may be too large.
+/// Reads the body of the current request. Returns false if the body is longer than `max`.
 async fn collect(body: Incoming, max: usize, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
     let mut body = pin!(body);
     if body.size_hint().lower() > max as u64 {
@@ -292,7 +292,7 @@ impl Protocol for Http1Connection {
             }
         }
         if self.pipe.has_ended() && self.current.borrow().exchange.has_call() {
-            // Watches and locks would wait for ever.
+            // End the call now. Otherwise a watch or lock of a client that is gone would wait for ever.
             self.is_closed = true;
             return Err("closed by the client".to_owned());
         }

@@ -1,8 +1,9 @@
 //! The JSON gateway of etcd: the path of each method, and the JSON form of the messages.
 //!
 //! Both come from the definitions in `runtime/gateway/proto`, where each method has a `google.api.http` rule. As in
-//! etcd, answers have the names of the definitions, 64-bit integers as strings, bytes in base64, and no fields with
-//! their default value. Requests may also have numbers, and names in camelCase; unknown fields are ignored.
+//! etcd, answers have the field names of the definitions, 64-bit integers as strings, bytes in base64, and no fields
+//! with their default value. Requests may also have integers as JSON numbers, and field names in camelCase; unknown
+//! fields are ignored.
 
 use crate::error::{self, Code, Error};
 use bytes::Bytes;
@@ -70,7 +71,7 @@ impl Method {
         }
     }
 
-    /// The messages in the body of a request. An empty body is an empty message, unless the method takes many.
+    /// The messages in the body of a request. An empty body is an empty message, unless the method is client-streaming.
     pub fn decode(&self, body: &[u8]) -> Result<Vec<Bytes>, Error> {
         let (mut messages, mut reader) = (Vec::new(), Deserializer::from_slice(body));
         while reader.end().is_err() && (self.is_client_streaming || messages.is_empty()) {

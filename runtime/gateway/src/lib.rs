@@ -1,4 +1,4 @@
-//! The protocol of etcd v3 with its sessions, so that programs which speak it use the store of Ios unchanged.
+//! Implements the etcd v3 protocol, so that etcd clients can use the store of Ios unchanged.
 //!
 //! A [`Gateway`] has no socket, clock, thread or randomness of its own. Its driver gives it the bytes of clients, the
 //! responses of the node, a [`MemberStatus`] and the time. It returns bytes for clients and requests for the node.
@@ -22,9 +22,9 @@
 //! ```
 //!
 //! A call passes four layers:
-//! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over
-//!   [HTTP/2](http2), and [JSON](exchange) over that and [HTTP/1.1](http1). The libraries behind them, `h2` and
-//!   `hyper`, need no socket and no async runtime either.
+//! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over [HTTP/2](http2),
+//!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). The libraries behind them, `h2` and `hyper`, need no
+//!   socket and no async runtime either.
 //! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, messages of the client, replies,
 //!   and an error at its end. Nothing in this layer depends on the transport.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store

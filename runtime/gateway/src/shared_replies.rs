@@ -1,8 +1,8 @@
 //! Long replies that differ only in their headers share their memory until they are sent.
 //!
-//! Many clients often read or watch the same long value, and some take their replies slowly or never. A copy for each
-//! would need new memory from the system. The system clears it first, and a virtual machine may have to get it from its
-//! host. That takes milliseconds, in which no client is served.
+//! Many clients often read or watch the same long value, and some read their replies slowly or never. A copy for each
+//! would need new memory from the system. The system zeroes that memory first, and a virtual machine may have to get it
+//! from its host. That takes milliseconds, in which no client is served.
 //!
 //! Sharing affects only speed: the limits count each reply in full.
 
@@ -34,7 +34,8 @@ impl AsRef<[u8]> for Body {
 }
 
 impl SharedReplies {
-    /// Splits a message in two. The first part is short and may be empty. The second one may share its memory.
+    /// Splits a message in two. The first part is short and may be empty. The second one may share its memory with
+    /// other replies.
     pub fn split(&mut self, mut message: Bytes) -> (Vec<u8>, Bytes) {
         if message.len() < SHARED_MIN {
             return (Vec::new(), message);

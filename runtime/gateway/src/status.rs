@@ -9,7 +9,7 @@ use iosdb_core::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
     pub status: Status,
-    /// Changes before this revision are compacted.
+    /// The oldest available revision. Changes before it are compacted.
     pub oldest: Revision,
     pub usage: Usage,
     pub storage: Storage,
@@ -18,7 +18,8 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
-    /// A number that grows with each view. A view is a round and a node, and there are fewer than 64 nodes.
+    /// The Raft term that is reported to etcd clients: a number that grows with each view. A view is a round and a
+    /// node, and there are fewer than 64 nodes.
     pub(crate) fn term(&self) -> u64 {
         self.status.view.round << 6 | u64::from(self.status.view.node.0)
     }
@@ -33,7 +34,7 @@ impl MemberStatus {
     }
 }
 
-/// The id of a member for clients of etcd, where 0 means none.
+/// The id by which etcd clients know a member. They treat 0 as no member.
 pub(crate) fn member_id(node: NodeId) -> u64 {
     u64::from(node.0) + 1
 }

@@ -17,16 +17,16 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Largest message of a client, as in etcd: its requests have at most 1.5 MiB, and some room for their encoding.
+/// Largest message from a client. As in etcd, this is 1.5 MiB for the request, plus some room for its encoding.
 pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 /// Maximum received bytes buffered while the library pauses reading. `hyper` pauses until a request is answered, and
 /// `h2` until the client has read the answer to a ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
 /// Bytes that may wait for the socket before a library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
-/// The buffer of a longer output is freed once that is sent, because the connection may never need it again.
+/// An output buffer above this size is freed once its data is sent, because the connection may never need it again.
 const OUTPUT_RETAINED_MAX: usize = 32 << 10;
-/// The same for input, once the library has read it.
+/// An input buffer above this size is freed once the library has read its data.
 const INPUT_RETAINED_MAX: usize = 32 << 10;
 /// The timeout for the handshake, and for receiving one request.
 pub(crate) const RECEIVE_TIMEOUT: Span = Span::secs(10);
@@ -38,7 +38,7 @@ pub(crate) enum Event {
         stream: u32,
         path: String,
         user_agent: Option<http::HeaderValue>,
-        /// The client prefers an error to a member without a leader.
+        /// The client wants an error if this member has no leader.
         needs_leader: bool,
     },
     Message {
@@ -60,7 +60,7 @@ pub(crate) enum Event {
     Cancel {
         stream: u32,
     },
-    /// The transport has taken bytes of replies.
+    /// The transport has consumed bytes of the call's replies.
     Taken {
         stream: u32,
         bytes: usize,
@@ -96,7 +96,8 @@ pub(crate) trait Protocol {
     /// When the connection times out if the client stays inactive.
     fn deadline(&self) -> Option<Time>;
 
-    /// Whether the head of a request has arrived. In HTTP/2 the preface is enough: a channel of gRPC may begin idle.
+    /// Whether the head of a request has arrived. In HTTP/2 the preface is enough: a gRPC channel may be idle after it
+    /// connects.
     fn is_identified(&self) -> bool;
 
     /// Bytes held for this connection.
@@ -135,7 +136,8 @@ pub(crate) trait Protocol {
 #[derive(Default)]
 struct Buffers {
     input: BytesMut,
-    /// `input` has grown beyond [`INPUT_RETAINED_MAX`]. Its capacity does not show this, because reading reduces that.
+    /// `input` has grown beyond [`INPUT_RETAINED_MAX`]. Its capacity does not show this, because reading reduces the
+    /// capacity.
     is_input_large: bool,
     output: BytesMut,
     has_ended: bool,
@@ -177,7 +179,7 @@ impl Pipe {
         if output.len() > OUTPUT_RETAINED_MAX { std::mem::take(output).freeze() } else { output.split().freeze() }
     }
 
-    /// Gives received bytes to `take`, at most `room` of them. At the end of the input there are none.
+    /// Gives received bytes to `take`, at most `room` of them. At the end of the input, no bytes are passed.
     fn read(&self, room: usize, take: impl FnOnce(&[u8])) -> Poll<io::Result<()>> {
         let buffers = &mut *self.0.borrow_mut();
         if buffers.input.is_empty() && !buffers.has_ended {
@@ -201,7 +203,7 @@ impl Pipe {
     }
 }
 
-/// `h2` reads and writes by the traits of `tokio`.
+/// `h2` reads and writes through the I/O traits of `tokio`.
 impl AsyncRead for Pipe {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.read(into.remaining(), |bytes| into.put_slice(bytes))
@@ -222,7 +224,7 @@ impl AsyncWrite for Pipe {
     }
 }
 
-/// `hyper` has such traits of its own.
+/// `hyper` has its own I/O traits.
 impl Read for Pipe {
     fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, mut into: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
         self.read(into.remaining(), |bytes| into.put_slice(bytes))

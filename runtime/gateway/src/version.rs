@@ -18,7 +18,7 @@ impl Version {
 }
 
 impl Default for Version {
-    /// The release that Ios is compared with.
+    /// The etcd release whose behavior Ios is compared with.
     fn default() -> Self {
         Self { minor: 5, patch: 30 }
     }

@@ -21,8 +21,8 @@ impl Clock {
         self.last
     }
 
-    /// Returns the last reading plus one nanosecond, without a system call. For events that had already happened at
-    /// that reading.
+    /// Returns the last reading plus one nanosecond, without a system call. Use it for events that had already happened
+    /// at the time of that reading.
     pub fn tick(&mut self) -> Time {
         self.last = self.last + Span::nanos(1);
         self.last

@@ -5,8 +5,8 @@
 //! the poll determines which connections are ready, no transfer waits for data, and all of them are finished when the
 //! call returns.
 //!
-//! This needs Linux 6.1 or later, and many containers forbid it. So it is optional: every connection is served by
-//! ordinary system calls afterwards, which take the result of its batched transfer into account if there was one.
+//! This needs Linux 6.1 or later, and many containers forbid it. So it is optional: after a batch, each connection
+//! still runs its ordinary read or write code, which first uses the result of the batched transfer if there was one.
 
 #![expect(unsafe_code, reason = "the kernel gets pointers to buffers and uses them until it reports completion")]
 
@@ -18,16 +18,16 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd},
 };
 
-/// With fewer transfers, a batch costs more than one system call for each.
+/// Minimum number of transfers in a batch. With fewer, a separate system call for each transfer is cheaper.
 pub const BATCH_MIN: usize = 6;
 /// Maximum number of transfers in a batch.
 pub const BATCH_MAX: usize = 256;
-/// Maximum bytes received on one connection in a batch. An odd number of cache lines, so that the buffers of many
-/// connections do not map to the same cache sets, as with a power of two.
+/// Maximum bytes received on one connection in a batch. It is an odd number of cache lines, so that the buffers of many
+/// connections do not map to the same cache sets, as they would with a power of two.
 const RECEIVE_MAX: usize = 17 * 64;
 
-/// A batch of transfers on different connections. A connection may appear only once: its data would be sent twice, or
-/// received out of order.
+/// A batch of transfers on different connections. A connection may appear only once: otherwise its data would be sent
+/// twice, or received out of order.
 #[derive(Debug)]
 pub struct IoBatch {
     /// With fewer transfers than this the batch does nothing, and ordinary calls do the work.
@@ -129,7 +129,7 @@ impl IoBatch {
     /// As for [`Ring::perform`].
     unsafe fn perform(&mut self) {
         if self.list.len() >= self.min {
-            // SAFETY: as the caller promises.
+            // SAFETY: the caller guarantees that the buffers stay valid.
             RING.with_borrow_mut(|ring| unsafe { ring.perform(&self.list, &mut self.results) });
         }
     }

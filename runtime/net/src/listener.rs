@@ -1,8 +1,8 @@
-//! Listening sockets. They are bound early, so that a port in use is reported at once, and listen late, so that an
-//! open port also answers.
+//! Listening sockets. They are bound early, so that a port in use is reported at once, and start to listen late, so
+//! that a port accepts connections only when it can answer them.
 //!
 //! An orchestrator may publish a member's own name, or configure its address, only after the process has started. So
-//! binding waits for both.
+//! binding waits until the name resolves and the address exists.
 
 use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certificates};
 use iosdb_core::{Span, Time};
@@ -70,7 +70,7 @@ pub struct BoundSocket {
 }
 
 impl BoundSocket {
-    /// Starts to accept connections. Warns of the `risk` if they may come from other machines.
+    /// Starts to accept connections. Logs `risk` as a warning unless the address is a loopback address.
     pub fn listen(self, risk: Option<&str>) -> Result<Listener, ListenError> {
         let Self { socket, address, kind } = self;
         if let Some(risk) = risk.filter(|_| !address.ip().is_loopback()) {
@@ -87,14 +87,14 @@ impl BoundSocket {
     }
 }
 
-/// A listening socket that makes a [`Pipe`] of each connection.
+/// A listening socket that creates a [`Pipe`] for each connection.
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
     /// The kind of clients, for log messages.
     kind: &'static str,
     certificates: Option<Certificates>,
-    /// When to accept next; `None` if no connection waits.
+    /// When to accept next; `None` if no connection is waiting.
     at: Option<Time>,
     failures: LogLimiter,
 }

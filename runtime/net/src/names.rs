@@ -37,7 +37,7 @@ impl From<SocketAddr> for Address {
 }
 
 impl Address {
-    /// Resolves the address to one or more socket addresses, with the timeout `timeout`.
+    /// Resolves the address to one or more socket addresses, waiting at most `timeout`.
     pub fn find(&self, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
         match self {
             Address::Fixed(address) => Ok(vec![*address]),
@@ -69,7 +69,7 @@ pub struct Resolver<K> {
     waker: Arc<Waker>,
     sender: Sender<LookupResult>,
     results: Receiver<LookupResult>,
-    /// Requesters by name. A lookup that was cancelled by all of them still runs to its end.
+    /// The requesters that wait for each name. A lookup runs to its end even if all its requesters cancel.
     waiting: BTreeMap<String, Vec<K>>,
 }
 

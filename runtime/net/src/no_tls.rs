@@ -1,4 +1,4 @@
-//! Stands in for the module `tls` without the feature of that name. Its types have no values.
+//! Stands in for the module `tls` when the feature `tls` is off. Its types cannot be instantiated.
 
 #[derive(Debug)]
 pub enum Certificates {}

@@ -1,5 +1,5 @@
-//! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they leave with
-//! few system calls.
+//! A non-blocking TCP connection with a send queue and optional TLS. Small pieces are gathered, so that they are sent
+//! with few system calls.
 //!
 //! Events are edge-triggered: `readable` and `writable` stay set after an event until a call would block, or a read
 //! does not fill its buffer.
@@ -75,7 +75,7 @@ impl Pipe {
         Self { socket, tls: None, readable: false, writable: false, ended: false, queue, small, queued: 0 }
     }
 
-    /// Encrypts the connection, before anything is read or queued. The handshake needs a flush after each read.
+    /// Turns on TLS. Call it before anything is read or queued. The handshake needs a flush after each read.
     pub fn with_tls(self, session: Session) -> Self {
         Self { tls: Some(Box::new(session)), ..self }
     }
@@ -186,8 +186,8 @@ impl Pipe {
         self.readable.then(|| self.socket.as_fd())
     }
 
-    /// Passes available data to `each`, until about `share` bytes are read, and subtracts them from `share`. The data
-    /// of an io_uring batch, `batched`, comes first; the rest is read through `scratch`.
+    /// Passes available data to `each`, until about `share` bytes are read, and subtracts them from `share`. `batched`,
+    /// the data from an io_uring batch, is passed first; the rest is read through `scratch`.
     pub fn read_share<E: From<PipeError>>(
         &mut self,
         batched: Option<BatchRead<'_>>,
@@ -272,7 +272,7 @@ impl Pipe {
         }
     }
 
-    /// The queued data for a batched write, if it lies in one piece.
+    /// The queued data for a batched write, if it is contiguous.
     pub fn piece(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
         let piece = match self.queue.front() {
             None => &self.small[..],
@@ -342,8 +342,8 @@ impl Pipe {
             }
             return;
         }
-        // After an advance, the buffer no longer reports its full capacity, so it is moved to the queue and dropped
-        // once sent.
+        // Once partly consumed, the buffer of small pieces no longer reports its full capacity, so it is moved to the
+        // queue and dropped once sent.
         self.enqueue_small();
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {

@@ -12,7 +12,7 @@ use iosdb_core::{
 use mio::net::TcpStream;
 use std::{fmt, io};
 
-/// Interval of progress reports to a client, while a slow connection transfers data in either direction.
+/// How often a client is told of progress while a slow connection transfers data in either direction.
 pub const PROGRESS_INTERVAL: Span = Span::millis(200);
 
 /// A connection and the frame that is being received.
@@ -86,8 +86,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `each`, at most one iteration's share. `batched` is what an io_uring batch has
-    /// read.
+    /// Passes each received message to `each`, reading at most this connection's share of one loop iteration. `batched`
+    /// is what an io_uring batch has read.
     pub fn read(
         &mut self,
         batched: Option<BatchRead<'_>>,

@@ -1,9 +1,9 @@
 //! A timer that ends a poll at a deadline with more precision than the poll's own timeout (`timerfd` on Linux).
 //!
 //! The timeout of a poll is rounded up to whole milliseconds, which is longer than a request takes and than the
-//! adaptive batching delay. It also makes the system set a timer for every wait, and cancel it again when something
-//! else ends the wait, as it nearly always does. So this timer stays set across waits until it fires. It may then fire
-//! before the current deadline; it is set again for the next wait.
+//! adaptive batching delay. That timeout also makes the system set a timer for every wait, and cancel it again when
+//! something else ends the wait, as it nearly always does. So this timer stays set across waits until it fires. It may
+//! then fire before the current deadline; it is set again for the next wait.
 
 use crate::clock::until;
 use iosdb_core::Time;
@@ -132,7 +132,7 @@ mod tests {
         }
         poll.poll(&mut events, None).unwrap();
         assert!(!events.is_empty(), "too early for the last of them");
-        // Whatever the clock says, a timer that fired is set again.
+        // A timer that has fired is set again, regardless of the current time.
         timer.fired();
         assert_eq!((timer.timeout(now, Some(later)), timer.set), (None, later));
     }

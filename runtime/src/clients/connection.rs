@@ -18,10 +18,11 @@ pub(super) enum Protocol {
         /// The gateway takes no more input until the client has read a response.
         is_paused: bool,
     },
-    /// The last output is being sent, and then the client closes the connection. If this side closed it first, data on
-    /// its way from the client would cause a reset, which destroys the output.
+    /// The last output is being sent, and then the client closes the connection. If this side closed it first, data
+    /// still in transit from the client would cause a TCP reset, which discards the output.
     Closing {
-        /// The sending direction is closed. Each attempt raises an event, so repeating it would keep the loop busy.
+        /// The sending direction is closed. Each shutdown raises a poll event, so repeating it would keep the loop
+        /// busy.
         is_shut_down: bool,
     },
 }
@@ -34,20 +35,20 @@ pub(super) struct Connection {
     pub(super) caller: Caller,
     /// The scope of the listener that accepted the connection.
     pub(super) listener_scope: Scope,
-    /// It was accepted above the limit on connections.
+    /// The connection was accepted although the connection limit was reached.
     pub(super) is_surplus: bool,
     /// See [`iosdb_gateway::Gateway::is_identified`].
     pub(super) has_http_head: bool,
-    /// Its first request must arrive by this time.
+    /// The connection's first request must arrive by this time.
     pub(super) identify_by: Time,
     /// When a request or a response last made progress.
     pub(super) active_at: Time,
-    /// The client has closed its direction, and all its data is read.
+    /// The client has closed its sending direction, and all its data is read.
     pub(super) is_at_eof: bool,
-    /// Whether it is in `Clients::readable`, and in `Clients::unsent`.
+    /// Whether the connection is listed in `Clients::readable`. The next field says the same for `Clients::unsent`.
     pub(super) is_readable: bool,
     pub(super) is_unsent: bool,
-    /// Its bytes in the memory budget, and those of them that count as unidentified.
+    /// The bytes charged to the memory budget for this connection, and the part of them charged as unidentified.
     pub(super) charged: (usize, usize),
 }
 
@@ -90,12 +91,13 @@ impl Connection {
         Ok(Some(first))
     }
 
-    /// The requests that it may make now.
+    /// The requests that the client may currently make.
     pub(super) fn scope(&self) -> Scope {
         if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }
     }
 
-    /// Whether it is within the limit on connections, and has sent a native request or the head of an HTTP request.
+    /// Whether the connection is within the limit on connections, and has sent a native request or the head of an HTTP
+    /// request.
     pub(super) fn is_identified(&self) -> bool {
         match &self.protocol {
             Protocol::Unknown(_) => false,

@@ -8,8 +8,8 @@
 //! The [`table`] has all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The methods
 //! in this file are the interface for the event loop, and pass only the values of the [seam](crate::seam).
 //!
-//! Peers are served first in every loop iteration. To keep iterations short, each accepts, [reads](receive) and closes
-//! a limited number of clients.
+//! Peers are served first in every loop iteration. To keep iterations short, each iteration accepts, [reads](receive)
+//! and closes a limited number of clients.
 
 mod connection;
 mod deadlines;
@@ -41,7 +41,7 @@ use mio::event::Event;
 use std::{collections::VecDeque, io};
 use table::Table;
 
-/// Failed handshakes that are logged before the rate is limited. They may be those of different clients.
+/// Number of failed handshakes that are logged before rate limiting begins. They may come from different clients.
 const HANDSHAKES_LOGGED: u32 = 10;
 
 pub(crate) struct Clients {
@@ -49,7 +49,7 @@ pub(crate) struct Clients {
     table: Table,
     gateway: Gateway,
     router: Router,
-    /// False while the node reads its data.
+    /// False while the node is still reading its state from disk.
     is_open: bool,
     /// Connections to read from, in this order. Some may be closed already.
     readable: VecDeque<ConnectionId>,
@@ -130,7 +130,7 @@ impl Clients {
         (self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)).then_some(Detail::Basic)
     }
 
-    /// Advances the requests over HTTP and gRPC. Requests for the node are appended to `inputs`, here and below.
+    /// Advances the requests over HTTP and gRPC. This method and those below append requests for the node to `inputs`.
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
         if let Some(diagnostics) = status.diagnostics {
             let reload_failures = self.tls_status().map_or(0, |tls| tls.reload_failures);
@@ -151,7 +151,7 @@ impl Clients {
         }
     }
 
-    /// Takes a response of the node.
+    /// Passes a response from the node to its client.
     pub(crate) fn reply(
         &mut self,
         now: Time,
@@ -166,7 +166,7 @@ impl Clients {
         }
     }
 
-    /// Closes a connection on request of the node, which therefore gets no input about it.
+    /// Closes a connection at the node's request. The node is not notified of the closing.
     pub(crate) fn hang_up(&mut self, now: Time, id: ConnectionId) {
         if id.is_local() {
             self.gateway.node_closed(now, id);
@@ -181,7 +181,7 @@ impl Clients {
         self.gateway.stop(now);
     }
 
-    /// Number of connections that the next [`Clients::flush`] sends on, besides those of the gateway.
+    /// Number of connections that the next [`Clients::flush`] sends on, not counting those of the gateway.
     pub(crate) fn unsent(&self) -> usize {
         self.unsent.len()
     }
@@ -244,7 +244,7 @@ impl Clients {
         }
     }
 
-    /// Counts and logs the handshake of a connection that ends, if that has failed.
+    /// Counts and logs a failed TLS handshake when its connection ends.
     fn report_handshake(&mut self, now: Time, id: ConnectionId) {
         let Some(Connection { pipe, address, .. }) = self.table.get_mut(id) else { return };
         let Some(why) = pipe.tls().and_then(|tls| tls.take_handshake_failure()) else { return };

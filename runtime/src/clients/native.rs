@@ -24,13 +24,13 @@ pub(super) struct Native {
     reader: FrameReader<ClientRequest>,
     /// A complete request has arrived while all requests were admitted.
     pub(super) is_identified: bool,
-    /// The node has got a request from it, and so must learn when it closes.
+    /// The node has received a request on this connection, and so must be told when it closes.
     pub(super) is_known_to_node: bool,
     /// The node knows of backpressure on this connection.
     is_reported_full: bool,
-    /// Since when requests arrive without a pause, or since the client last got a report of progress.
+    /// When the current uninterrupted flow of request data began, or when the client last got a progress report.
     uploading_since: Option<Time>,
-    /// Responses that do not come from the node, until [`Native::respond`].
+    /// Refusals that do not come from the node. They wait here until [`Native::respond`].
     refusals: Vec<ClientResponse>,
 }
 
@@ -62,8 +62,8 @@ impl Native {
         Ok(())
     }
 
-    /// Queues the refusals of the last read. Also tells a client on a slow link that its bytes arrive; otherwise it
-    /// would time out, and send them again.
+    /// Queues the refusals of the last read. Also tells a client on a slow link that its data is arriving; otherwise
+    /// the client would time out and send it again.
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
         let mut push = |response| pipe.push(Encoder::default().encode_for_one(&response).expect("it is short"));
         std::mem::take(&mut self.refusals).into_iter().for_each(&mut push);
@@ -79,8 +79,8 @@ impl Native {
     pub(super) fn report_flow(&mut self, connection: ConnectionId, is_full: bool, inputs: &mut VecDeque<Input>) {
         if self.is_known_to_node && self.is_reported_full != is_full {
             self.is_reported_full = is_full;
-            // Before all requests, so that the node does not answer more of them; after earlier flow inputs, to keep
-            // their order.
+            // Insert before all requests, so that the node answers no more of them, but after earlier flow inputs, to
+            // keep those in order.
             let position = inputs.iter().take_while(|input| matches!(input, Input::Flow { .. })).count();
             inputs.insert(position, Input::Flow { connection, open: !is_full });
         }
@@ -92,8 +92,8 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. Inquiries count, because the client would mistake their refusal for that of
-/// a later attempt.
+/// Whether a request only asks for status. Inquiries count as such, because the client would mistake a refused inquiry
+/// for the refusal of a later attempt.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,
@@ -101,8 +101,8 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     )
 }
 
-/// The refusal that replaces the response to a read if that exceeds the frame limit. An executed write can no longer be
-/// refused: its client reports an unknown outcome.
+/// The refusal that replaces the response to a read if the response exceeds the frame limit. An executed write can no
+/// longer be refused: its client reports an unknown outcome.
 pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {
         (ClientResponse::Read { tag, .. }, FrameError::TooLarge { limit, actual }) => Some(ClientResponse::Refused {

@@ -13,9 +13,9 @@ use iosdb_net::{BATCH_MAX, PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
 
-/// Bytes read from all clients in one loop iteration. The last connection or batch may exceed it.
+/// Maximum bytes read from all clients in one loop iteration. The last connection or batch may exceed it.
 const READ_PER_TURN: usize = 1 << 20;
-/// Maximum number of deadlines handled in one loop iteration: many connections may have come at the same time.
+/// Maximum number of deadlines handled in one loop iteration: many connections may have been opened at the same time.
 const DEADLINES_PER_TURN: usize = 64;
 
 impl Clients {
@@ -72,7 +72,8 @@ impl Clients {
             }
             left -= batch;
         }
-        // Connections that got no share, and have more data than a batch reads, are first in the next iteration.
+        // Connections that were reached after the read budget ran out, and still have data, go first in the next
+        // iteration.
         late.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
@@ -117,7 +118,7 @@ impl Clients {
             mark_unsent(&mut self.unsent, id, connection);
         }
         if !self.is_open && matches!(connection.protocol, Protocol::Native(_)) && connection.pipe.queued() > 0 {
-            // The end of the connection makes a client try another member at once.
+            // Closing the connection makes the client try another member at once.
             self.close_gracefully(now, id, "the node is not open yet", inputs);
         } else if connection.is_identified() && !was_identified {
             self.table.identified(id, &self.gateway).map_err(|error| error.to_string())?;
@@ -170,7 +171,7 @@ impl Clients {
             deliver(&mut connection.protocol, &mut connection.caller, gateway, &first)?;
         }
         match (result, &connection.protocol) {
-            // An HTTP client may close its direction and still wait for the response.
+            // An HTTP client may close its sending direction and still wait for the response.
             (Err(StreamError::Pipe(PipeError::Closed)), Protocol::Http { .. } | Protocol::Closing { .. }) => {
                 connection.is_at_eof = true;
                 gateway.end_of_input(id);

@@ -40,7 +40,7 @@ impl Clients {
             Encoded::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
         };
         if let Err(why) = Table::check_queue(connection, length) {
-            // Nobody would read the responses to its other requests.
+            // Drop the connection's other requests, because nobody would read their responses.
             inputs.retain(|input| !matches!(input, Input::Client { connection, .. } if *connection == to));
             return self.close(now, to, why, inputs);
         }

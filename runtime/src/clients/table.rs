@@ -4,14 +4,15 @@
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
 //! none, it is a *surplus* connection: it may ask for status, health and metrics, all else is refused as overloaded,
 //! and it is closed soon. So probes and operators are answered under any load. The `metrics` address may be open to
-//! hosts that are not trusted, so its connections are surplus beyond a small share, and are the first to lose memory.
+//! hosts that are not trusted, so its connections are surplus beyond a small share, and are the first to be closed when
+//! memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`].
 //! Afterwards a native one may be silent for [`ClientLimits::idle`]. The gateway has the timeouts of HTTP.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! arrive; at [`QUEUE_MAX`] its connection is closed. All connections together hold at most [`ClientLimits::memory`]
-//! after each loop iteration. Above that, those that hold most are closed.
+//! after each loop iteration. Above that, the connections that hold the most memory are closed.
 
 use super::{
     connection::{Connection, Protocol},
@@ -36,18 +37,19 @@ pub(crate) const SURPLUS_MAX: usize = 64;
 /// The share of the `metrics` address in the limit on connections: an eighth, and at most this number.
 const MONITORING_MAX: usize = 64;
 const MONITORING_PART: usize = 8;
-/// A connection is evicted only after this much silence, so that it is not between two requests of a busy client.
+/// A connection is evicted only after this much silence, so that a busy client is not evicted between two requests.
 const EVICT_AFTER: Span = Span::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
 const SEARCH_INTERVAL: Span = Span::millis(100);
 
-/// The timeout of the first request, and the lifetime of a surplus connection. A TLS handshake gets as much again.
+/// The timeout of the first request, and the lifetime of a surplus connection. A TLS handshake gets the same time in
+/// addition.
 const IDENTIFY_TIMEOUT: Span = Span::secs(5);
-/// An HTTP client must take some of its pending output within this time.
+/// An HTTP client must read some of its pending output within this time.
 const SEND_TIMEOUT: Span = Span::secs(30);
 /// How long a client may take to close a connection after its last response.
 const CLOSE_TIMEOUT: Span = Span::secs(1);
-/// The system breaks a native connection if the client takes no data for this long, or answers no keepalive probe.
+/// The system breaks a native connection if the client reads no data for this long, or answers no keepalive probe.
 const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Silence after which the system checks whether an HTTP client still exists.
 const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
@@ -76,8 +78,8 @@ impl Default for ClientLimits {
 }
 
 impl ClientLimits {
-    /// The most memory, in bytes, that native connections cost a node: `idle` silent ones, `unidentified` that never
-    /// complete a request, and `not_reading` ones that do not read their responses.
+    /// An upper bound on the memory, in bytes, that native connections use. The arguments count the connections that
+    /// are silent (`idle`), never complete a request (`unidentified`), or do not read responses (`not_reading`).
     pub fn cost(&self, idle: usize, unidentified: usize, not_reading: usize) -> usize {
         // The budget does not count a connection's own record, nor the buffers that it keeps for the next request.
         const CONNECTION_BYTES: usize = 16 << 10;
@@ -104,10 +106,11 @@ pub(super) struct Table {
     surplus: VecDeque<ConnectionId>,
     /// Number of connections at the `metrics` address that are not surplus.
     monitoring: usize,
-    /// The result of the last search for connections to evict, longest silent last.
+    /// The result of the last search for connections to evict. The one that has been silent longest comes last.
     evictable: Vec<Reverse<(Time, ConnectionId)>>,
     next_search: Time,
-    /// When to check each connection next. For a native one this may be before its timeout, which each request extends.
+    /// When to check each connection next. A native connection may be checked before its timeout, because each request
+    /// extends the timeout.
     deadlines: Deadlines,
     /// The sums of [`Connection::charged`].
     memory: usize,
@@ -158,7 +161,7 @@ impl Table {
         Utilization { used: (self.memory + gateway.memory()) as u64, limit: self.limits.memory as u64 }
     }
 
-    /// The refusals since the start.
+    /// Counts of refusals since the member started.
     pub(super) fn refusals(&self) -> Refusals {
         self.refusals
     }
@@ -176,7 +179,7 @@ impl Table {
         })
     }
 
-    /// An idle connection to close, if that admits one in `scope`.
+    /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
     fn evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
         if self.has_room() || !self.has_share(scope) {
             return None;
@@ -194,13 +197,14 @@ impl Table {
         self.connections.len() - self.surplus.len() < self.limits.connections
     }
 
-    /// Whether the addresses with this scope are below their share of the connections.
+    /// Whether the listeners with this scope have fewer connections than their share of the limit.
     fn has_share(&self, scope: Scope) -> bool {
         scope != Scope::Monitoring
             || self.monitoring < (self.limits.connections / MONITORING_PART).clamp(1, MONITORING_MAX)
     }
 
-    /// A native connection is never evicted: it may be silent while it waits for a watch or a lock.
+    /// Finds the connection that has been idle longest. A native connection is never evicted: it may be silent while it
+    /// waits for a watch or a lock.
     fn longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))
@@ -256,7 +260,7 @@ impl Table {
         self.evict(now, waiting.listener_scope, gateway)
     }
 
-    /// Makes a surplus connection an ordinary one if there is room now. Returns whether it did.
+    /// Makes a surplus connection an ordinary one if there is room now. Returns whether it was promoted.
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
         let may_promote = !self.surplus.is_empty()
             && self.has_room()

@@ -1,7 +1,8 @@
-//! The conditions in which a member refuses requests or cannot serve, and those that lead there.
+//! The conditions in which a member refuses requests or cannot serve, and those that warn of such problems.
 //!
-//! Each is a function of the member's own [`Report`], and has one name everywhere: in the metric `ios_condition`, in
-//! the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in `docs/runbook.md`.
+//! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
+//! `ios_condition`, in the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in
+//! `docs/runbook.md`.
 
 mod monitor;
 
@@ -12,7 +13,7 @@ use iosdb_core::{
     message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
 };
 
-/// Entries by which a member may lag: the widest window.
+/// Maximum number of log entries by which a member may lag. This is the size of the largest window.
 pub const LAG_MAX: u64 = 4096;
 /// A disk slows all clients down if its p99 sync latency exceeds this.
 pub(crate) const SLOW_SYNC: Span = Span::millis(25);
@@ -20,7 +21,7 @@ pub(crate) const SLOW_SYNC: Span = Span::millis(25);
 pub(crate) const STALL_TIMEOUT: Span = Span::secs(10);
 /// The percentage of a limit above which a warning begins.
 const WARN_PERCENT: u64 = 80;
-/// Unplanned elections in ten minutes. A healthy cluster has one only after a failure.
+/// The limit on unplanned elections in ten minutes. A healthy cluster has an election only after a failure.
 const ELECTIONS_MAX: u64 = 5;
 /// A disk is nearly full if its free space is below both this many bytes and a tenth of its size.
 const DISK_FREE_MIN: u64 = 10 << 30;
@@ -31,7 +32,7 @@ const EXPIRY_WARNING_SECONDS: u64 = 14 * 24 * 3600;
 #[derive(Debug)]
 pub struct Condition {
     pub name: &'static str,
-    /// The member fails at a part of its job now. Otherwise this is a warning.
+    /// The member currently cannot do a part of its job. If false, the condition is only a warning.
     pub is_error: bool,
     check: Check,
 }
@@ -53,7 +54,7 @@ const fn warning(name: &'static str, check: Check) -> Condition {
     Condition { name, is_error: false, check }
 }
 
-/// Declares the conditions, and the list of all.
+/// Declares the conditions, and the list of all of them.
 macro_rules! conditions {
     ($($constant:ident = $condition:expr;)+) => {
         $(pub const $constant: Condition = $condition;)+
@@ -228,7 +229,7 @@ fn listens_on_loopback(report: &Report) -> Option<String> {
 
 // ---- Limits.
 
-/// The first of these amounts for which `holds` is true, as `5 of at most 6 batches`.
+/// The first of these amounts for which `holds` is true, formatted like `5 of at most 6 batches`.
 fn first_amount(amounts: &[(Utilization, &str)], holds: impl Fn(&Utilization) -> bool) -> Option<String> {
     let (Utilization { used, limit }, unit) = amounts.iter().find(|(filled, _)| holds(filled))?;
     Some(format!("{used} of at most {limit} {unit}"))

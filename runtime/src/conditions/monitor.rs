@@ -9,16 +9,16 @@ use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// Number of checks for which a refusal counts as recent: a minute, so that each Prometheus scrape sees it.
+/// Number of checks for which a refusal counts as recent: they span a minute, so that each Prometheus scrape sees it.
 const RECENT_CHECKS: usize = 60;
-/// Onsets of one condition that are logged without a rate limit.
+/// How many times the start of one condition is logged before rate limiting begins.
 const LOG_BURST: u32 = 10;
 
 pub(crate) struct Monitor {
     next_check: Time,
     /// The state of each condition, in the order of [`ALL`].
     states: Vec<ConditionState>,
-    /// The totals at the last checks, oldest first.
+    /// The total refusal counts at the most recent checks, oldest first.
     refusals: VecDeque<Refusals>,
     /// While writes wait: the applied index, and since when it has not changed.
     waiting: Option<(Index, Time)>,
@@ -66,7 +66,7 @@ impl Monitor {
         self.waiting.filter(|(index, _)| *index == applied).map_or(Span::ZERO, |(_, since)| now.since(since))
     }
 
-    /// `total` counts the refusals since the start.
+    /// Checks all conditions. `total` counts the refusals since the member started.
     pub(crate) fn check(&mut self, now: Time, report: &Report, total: Refusals) {
         self.next_check = now + CHECK_INTERVAL;
         if self.refusals.len() > RECENT_CHECKS {
@@ -89,7 +89,7 @@ impl Monitor {
                 continue;
             };
             state.checks += 1;
-            // A start or an election causes some conditions for a moment.
+            // Wait for a second check, because a start or an election causes some conditions for a moment.
             if state.checks < 2 || state.is_logged || state.limiter.record(now).is_none() {
                 continue;
             }
@@ -106,7 +106,8 @@ impl Monitor {
 
 fn has_pending_writes(report: &Report) -> bool {
     let status = &report.status;
-    // A follower may keep an entry of an earlier view for as long as the cluster is idle.
+    // Only the leader's uncommitted entries count: a follower may keep an entry of an earlier view while the cluster is
+    // idle.
     let has_proposals = status.leader == Some(status.node) && status.last > status.commit_index;
     has_proposals || report.queued.used > 0 || report.lag.is_some_and(|lag| lag > 0)
 }

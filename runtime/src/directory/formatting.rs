@@ -33,7 +33,7 @@ pub(super) enum Step {
 
 /// The steps that create the directory at `path`, its missing ancestors and its subdirectories.
 pub(super) fn directories(path: &Path) -> Vec<Step> {
-    // Without a final `.`, for which no directory can be created.
+    // Strip a trailing `.`, because no directory can be created with that name.
     let path: PathBuf = path.components().collect();
     let mut steps = Vec::new();
     let above = path.ancestors().skip(1).filter_map(|above| Some((above, above.parent()?))).collect::<Vec<_>>();

@@ -1,8 +1,9 @@
 //! The user to whom a data directory belongs.
 //!
 //! Files are created for their owner only, so a service cannot start with files that root has left in its directory.
-//! Therefore root runs no member in the directory of another user. Commands that write once, such as a restore, give
-//! their files to that user instead, who may be unable to run them, as a dynamic user of systemd is.
+//! Therefore root may not run a member in the directory of another user. Commands that write once, such as a restore,
+//! are allowed, and hand their files over to that user. The user may be unable to run these commands, as is the case
+//! for a dynamic user of systemd.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, file_named, formatting, unusable};
 use rustix::{
@@ -29,14 +30,14 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// The owner of a data directory, if this process runs as root and that is another user. A
-    /// directory that does not exist yet belongs to the owner of the one above.
+    /// The owner of a data directory, if this process runs as root and the owner is another user. A directory that does
+    /// not exist yet belongs to the owner of its nearest existing ancestor.
     pub fn other_than_root(data: &Path) -> Option<Self> {
         if !geteuid().is_root() {
             return None;
         }
         let (directory, metadata) = nearest(data)?;
-        // The root of a volume may belong to root, and the files in it to the service.
+        // The top directory of a volume may belong to root, while the files in it belong to the service.
         let identity = fs::metadata(data.join(IDENTITY)).ok();
         let owner = identity.iter().chain([&metadata]).map(Self::of).find(|owner| owner.user != 0)?;
         (!owner.gets_new_files(&directory)).then_some(owner)

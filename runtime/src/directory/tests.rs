@@ -105,8 +105,8 @@ fn files_are_listed_in_order_and_read_up_to_their_end() {
 
 /// Simulates a power loss: removes the names below `root` that were created since their directory was last synced.
 ///
-/// The steps also create directories above `root`, which belong to the machine and stay. A directory that loses its
-/// name is empty, because names are removed in reverse order.
+/// The steps also create directories above `root`, which belong to the machine and stay. A directory is empty by the
+/// time it is removed, because names are removed in reverse order.
 fn lose_power(root: &Path, steps: &[Step]) {
     for (index, step) in steps.iter().enumerate().rev() {
         let (Step::Make(path, _) | Step::Write(path, _) | Step::Rename(_, path)) = step else { continue };
@@ -170,7 +170,7 @@ fn a_truncated_identity_does_not_count() {
             try_again(root.path(), &format!("{length} zeros as {name}"));
         }
     }
-    // A damaged identity is not formatted over, nor is a truncated one after a node has run.
+    // Formatting does not overwrite a damaged identity, nor a truncated one after a node has run.
     let root = tempfile::tempdir().unwrap();
     drop(make(root.path()).unwrap());
     fs::write(root.path().join(IDENTITY), [0x5a; 100]).unwrap();

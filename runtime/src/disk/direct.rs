@@ -8,7 +8,7 @@
 //! only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
 //! rewrites a sector, the sector may become unreadable, and old records with it. Recovery knows a damaged record by its
 //! id slot, a second copy of its header, and repairs it from peers. But the newest records have no id slots yet, unless
-//! `seal = "eager"`, and recovery takes them for torn. Writes through the page cache have the same risk, because they
+//! `seal = "eager"`, and recovery treats them as torn. Writes through the page cache have the same risk, because they
 //! rewrite whole pages.
 
 use crate::directory::Folder;
@@ -30,7 +30,7 @@ pub(super) struct DirectFile {
     /// The file's length when it was opened, rounded down to whole blocks. Data beyond it is not written here.
     length: u64,
     buffer: AlignedBuffer,
-    /// Offset and content of the blocks in which the last runs ended, newest last.
+    /// Offset and content of the blocks in which the most recent runs of adjacent writes ended, newest last.
     partial_blocks: Vec<(u64, [u8; BLOCK])>,
 }
 

@@ -21,17 +21,18 @@ use std::{
     sync::Arc,
 };
 
-/// A new file is synced after each piece of zeros, so that the sync of another file never waits for more. Pieces double
-/// from the first size to the second, as long as one takes less than [`PIECE_TIME_MAX`].
-const ZEROS: RangeInclusive<usize> = 64 << 10..=1 << 20;
+/// The range of sizes for the pieces of zeros that fill a new file. The file is synced after each piece, so that the
+/// sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
+/// [`PIECE_TIME_MAX`].
+const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 const PIECE_TIME_MAX: Span = Span::millis(25);
-/// Zeros make later syncs faster, because these need not change the file's extents. A disk that takes longer than this
-/// for them would gain little, and make the log wait for its next segment. So the rest is only allocated.
+/// The time limit for filling a file with zeros. Zeros make later syncs faster, because those need not change the
+/// file's extents. A slower disk would gain little, and would make the log wait for its next segment. So after this
+/// time the rest of the file is only allocated.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 
 /// Zeros are written in pieces of this size. The page cache keeps the data of one call in one folio, and checks all
-/// blocks of a folio on every later write into it. With larger pieces, that took a fortieth of the time of a single
-/// put.
+/// blocks of a folio on every later write into it. With larger pieces, that took 2.5% of the time of a single put.
 const FOLIO: usize = 16 << 10;
 
 /// Maximum number of files kept open: the current segment, the identity, a snapshot and one more.
@@ -77,7 +78,7 @@ impl Files {
         if self.health.state().direct_refused { Persistence::Dsync } else { self.persistence }
     }
 
-    /// Performs an operation once. Errors are returned as a result, whose meaning the core decides.
+    /// Performs an operation once. Errors are returned as a `DiskResult`, and the core decides how to handle them.
     #[cfg(test)]
     pub(super) fn perform(&self, action: &DiskAction) -> DiskResult {
         self.attempt(action).unwrap_or_else(|cause| {
@@ -164,7 +165,8 @@ impl Files {
         }
     }
 
-    /// Returns `Some` if a failed read should be logged. Peers repeat them often.
+    /// Returns `Some` if a failed read should be logged. The log is rate-limited, because peers repeat such reads
+    /// often.
     fn record_failed_read(&self) -> Option<u64> {
         self.health.state().failed_reads.record(Clock::default().now())
     }
@@ -201,10 +203,10 @@ impl Files {
         self.sync_directory(id)
     }
 
-    /// Makes `range` read as zeros. It starts at the position of `file`.
+    /// Makes `range` read as zeros. The range starts at the current position of `file`.
     fn write_zeros(&self, file: &mut File, mut range: Range<u64>, mut clock: impl FnMut() -> Time) -> io::Result<()> {
-        let zeros = vec![0; (*ZEROS.end()).min(range.end as usize)];
-        let (begun, mut most) = (clock(), *ZEROS.start());
+        let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(range.end as usize)];
+        let (begun, mut most) = (clock(), *ZERO_PIECE_SIZES.start());
         while !range.is_empty() {
             let before = clock();
             if before.since(begun) > ZEROING_TIMEOUT && allocate_zeros(file, &range)? {
@@ -215,7 +217,7 @@ impl Files {
             range.start += piece as u64;
             self.persistence.sync_with_length(file)?;
             if clock().since(before) < PIECE_TIME_MAX {
-                most = (2 * most).min(*ZEROS.end());
+                most = (2 * most).min(*ZERO_PIECE_SIZES.end());
             }
         }
         Ok(())
@@ -278,7 +280,7 @@ impl Files {
         }
     }
 
-    /// Reads data for a peer that misses it. An error concerns only the peer.
+    /// Reads data that a peer is missing. An error affects only that peer.
     fn read(&self, id: FileId, offset: u64, length: u64) -> DiskResult {
         let read = || {
             let mut bytes = Vec::new();

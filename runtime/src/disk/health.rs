@@ -11,8 +11,8 @@ use std::{
     },
 };
 
-/// How long a disk is reported as full after an operation failed for lack of space. Blocked operations are retried more
-/// often.
+/// How long a disk is reported as full after an operation failed for lack of space. Blocked operations are retried at a
+/// shorter interval than this.
 const FULL_FOR: Span = Span::secs(5);
 
 /// Whether the directory accepts writes, and which files belong to it. Shared by all disk threads of a member.

@@ -9,8 +9,8 @@
 //! operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, transfers
 //! leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
 //!
-//! The event loop never performs an operation itself, although that would save tens of microseconds. With a disk that
-//! hangs it could neither hand over the leadership, nor serve its clients through the others, nor report the disk.
+//! The event loop never performs an operation itself, although that would save tens of microseconds. If the disk hung,
+//! the loop could neither transfer leadership, nor serve its clients through other members, nor report the failure.
 
 mod persistence;
 mod files;
@@ -54,7 +54,7 @@ type Completion = (OpId, DiskResult, Option<Span>);
 /// The workers of a data directory and their outstanding operations.
 ///
 /// The queues need no bound: the journal has at most one group commit, one change of identity, one segment in
-/// preparation, one block of a snapshot, one removal and a few reads under way.
+/// preparation, one block of a snapshot, one removal and a few reads in progress.
 pub(crate) struct Disk {
     journal: Worker,
     other: Worker,
@@ -74,7 +74,7 @@ enum WorkerName {
 }
 
 struct Worker {
-    /// `None` ends the worker.
+    /// The worker's job queue. Setting it to `None` ends the worker.
     jobs: Option<Sender<Job>>,
     thread: Option<JoinHandle<()>>,
     /// When its current operation began, as the event loop saw it.
@@ -82,8 +82,8 @@ struct Worker {
 }
 
 impl Disk {
-    /// Starts the workers and the watch of a data directory. Each completed operation wakes the event loop through
-    /// `waker`.
+    /// Starts the workers and the watcher thread of a data directory. Each completed operation wakes the event loop
+    /// through `waker`.
     pub(crate) fn start(
         directory: &mut Directory,
         persistence: Persistence,
@@ -174,7 +174,7 @@ impl Disk {
         &self.times
     }
 
-    /// Lets old delays expire from [`SyncTimes::p99`]. To be called every few seconds at least.
+    /// Removes old slow group commits from [`SyncTimes::p99`]. Call it at least every few seconds.
     pub fn expire_times(&mut self, now: Time) {
         self.times.expire(now);
     }

@@ -11,10 +11,10 @@ pub enum Persistence {
     #[default]
     Dsync,
     /// Files opened with `O_DSYNC`, so that every write returns when it is durable. This saves a system call, but a
-    /// group commit that writes in two places waits twice.
+    /// group commit that writes in two places waits for the disk twice.
     Odsync,
     /// Whole blocks written with `O_DIRECT`, bypassing the page cache, then `fdatasync` to flush the disk's own cache.
-    /// Where the file system refuses `O_DIRECT`, like [`Persistence::Dsync`].
+    /// Where the file system refuses `O_DIRECT`, this behaves like [`Persistence::Dsync`].
     Direct,
     /// No sync: a power loss may lose acknowledged writes. A crash of the process loses nothing.
     None,
@@ -34,8 +34,8 @@ impl Persistence {
         named.expect("every one has a name").0
     }
 
-    /// The mode that replaces a mode of earlier versions and of the prototype. Those modes also synced file timestamps,
-    /// which cost a write and protected nothing.
+    /// The current name for a mode that only earlier versions or the prototype had. Those modes also synced file
+    /// timestamps, which cost a write and protected nothing.
     pub fn replacement_for(name: &str) -> Option<&'static str> {
         match name {
             "fsync" => Some(Persistence::Dsync.name()),

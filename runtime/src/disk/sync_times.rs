@@ -7,7 +7,7 @@ use iosdb_core::{Span, Time};
 pub(super) const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
-/// Group commits per window. [`SyncTimes::p99`] covers the last one to two windows.
+/// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.
 const WINDOW: u64 = 2048;
 
 /// How long slow group commits count for the percentile, if no further one follows.
@@ -17,9 +17,9 @@ const SLOW_FOR: Span = Span::secs(300);
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SyncTimes {
     counts: [u64; BOUNDS_US.len() + 1],
-    /// The counts at the start of the last two windows, older first.
+    /// The counts at the start of the last two sampling windows, older first.
     windows: [[u64; BOUNDS_US.len() + 1]; 2],
-    /// Longest duration in the previous window and in this one.
+    /// Longest duration in the previous sampling window and in this one.
     longest_us: [u64; 2],
     /// Whether a group commit was slow since the last [`SyncTimes::expire`].
     was_slow: bool,
@@ -40,7 +40,8 @@ impl SyncTimes {
         }
     }
 
-    /// Resets the percentile if only old group commits make it slow. On an idle member they would count for days.
+    /// Resets the percentile if only old group commits make it slow. Otherwise they would affect it for days on an idle
+    /// member.
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
             self.slow_at = now;

@@ -13,8 +13,8 @@
 //! no `/proc`, no memory) are ignored.
 //!
 //! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
-//! time of the directory, which waits while the file system is frozen, and every fifth syncs it, which waits for the
-//! device.
+//! time of the directory, which waits while the file system is frozen, and every fifth check syncs the directory, which
+//! waits for the device.
 //!
 //! The thread checks once a second. It may hang when the file system does, so no other thread waits for it, not even at
 //! shutdown.
@@ -90,7 +90,7 @@ impl Watcher {
 
     fn probe(&mut self) -> io::Result<()> {
         self.checks += 1;
-        // A handle of its own, because the system reports a failed sync only once for each handle.
+        // Open a separate handle, because the system reports a failed sync only once for each handle.
         let directory = self.folder.parent_of(FileId::Identity)?;
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
@@ -150,11 +150,11 @@ pub(super) fn is_not_found(error: &io::Error) -> bool {
 /// Whether an open file still has its name. Checked after each write, before it is acknowledged.
 pub(super) fn is_linked(folder: &Folder, id: FileId, file: &File) -> io::Result<bool> {
     let stat = fstat(file)?;
-    // Some file systems do not count links. So zero links only mean that the name has to be checked.
+    // Some file systems do not count links. So a link count of zero only means that the name has to be checked.
     Ok(stat.st_nlink > 0 || folder.stat(id).is_ok_and(|found| inode_of(&found) == inode_of(&stat)))
 }
 
-/// Whether a disk that has shown no progress since this time has stalled.
+/// Whether a disk counts as stalled if its last progress was at `since`.
 pub(super) fn has_stalled(now: Time, since: Time) -> bool {
     now.since(since) >= STALL_TIMEOUT
 }

@@ -13,7 +13,8 @@ pub(super) struct Check {
 /// The conditions under which the member can serve clients, and counts in a quorum.
 pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
-    // A learner has no vote. If it were ready, a rolling restart would stop another member, and lose the quorum.
+    // A learner has no vote. If it reported ready, a rolling restart would stop another member, and the cluster would
+    // lose its quorum.
     let is_running = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
@@ -37,7 +38,7 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
     ]
 }
 
-/// Further checks for `/health`. They leave the member ready, because they fail at all members at once, and clients
+/// Further checks for `/health`. They do not affect readiness, because they fail at all members at once, and clients
 /// must still get through: to read, to delete keys, or to clear an alarm.
 pub(super) fn health(report: &Report) -> [Check; 4] {
     let alarm = |kind| {

@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(path("POST", "/request/update/A/a%2Fb%3bc"), line("update A a/b;c"));
         assert_eq!(path("HEAD", "/request/get/A"), line("get A"));
         assert_eq!(post("update A 1; get A"), line("update A 1; get A"));
-        // A path word is one word, whatever it contains.
+        // A path segment is one word of the command, whatever it contains.
         assert_eq!(path("GET", "/request/update/A/1;%20delete%20B"), line("update A '1; delete B'"));
         let put = encode(&[Operation::put(b"\xff", b"")]).unwrap();
         assert_eq!(path("GET", "/request/update/%ff/"), Ok((Access::Write, put)));

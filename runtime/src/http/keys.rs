@@ -97,7 +97,8 @@ fn first(reply: &[u8]) -> Option<OperationReply<'_>> {
     }
 }
 
-/// Never happens with the requests made here: every stored value fits into an answer.
+/// The response to an unexpected reply. This never happens with the requests made here: every stored value fits into an
+/// answer.
 fn unexpected() -> Response {
     Response::text(500, "the store's answer does not fit the request")
 }

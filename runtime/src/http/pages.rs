@@ -1,4 +1,4 @@
-//! The route of each path.
+//! Maps each path to its route.
 
 use super::{
     checks,
@@ -98,14 +98,14 @@ pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> 
     }
 }
 
-/// The format of etcd, with the version of Ios besides.
+/// The response to `/version`, in etcd's format, with the version of Ios added.
 fn version(version: Version) -> Response {
     let cluster = version.of_cluster();
     let body = format!("{{\"etcdserver\":\"{version}\",\"etcdcluster\":\"{cluster}\",\"ios\":\"{VERSION}\"}}");
     Response::text(200, body).typed("application/json")
 }
 
-/// The format of etcd, where `health` is a string, not a boolean.
+/// The response to `/health`, in etcd's format, where `health` is a string, not a boolean.
 fn health(uri: &Uri, report: &Report) -> Response {
     let further = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
     let failed = probes::included(uri, report).into_iter().chain(further).find_map(|check| check.failed);

@@ -15,7 +15,7 @@ const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
 
-/// The check of etcd that includes this check. A member that responds always serves serializable reads.
+/// The name of the etcd check whose group includes `check`. A member that responds always serves serializable reads.
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {

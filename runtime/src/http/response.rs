@@ -6,7 +6,7 @@ use bytes::Bytes;
 pub(super) struct Response {
     pub(super) status: u16,
     content_type: &'static str,
-    /// Headers besides those of every response.
+    /// Headers in addition to those that every response has.
     headers: Vec<(&'static str, String)>,
     pub(super) body: Bytes,
 }

@@ -51,7 +51,7 @@ impl Router {
         }
     }
 
-    /// Takes the new requests and outcomes of the gateway. `follows` says whether another member leads.
+    /// Takes the new requests and outcomes of the gateway. `follows` says whether another member is the leader.
     pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, follows: bool) {
         for (id, outcome) in gateway.take_outcomes() {
             if let Some(form) = self.commands.remove(&id) {
@@ -86,10 +86,10 @@ impl Router {
         !self.pages.is_empty()
     }
 
-    /// Answers the requests for health and metrics. `reload_failures` counts those of the certificates.
+    /// Answers the requests for health and metrics. `reload_failures` is the number of failed certificate reloads.
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics, reload_failures: u64) {
         if self.pages.iter().any(|(_, uri)| uri.path() == "/metrics") {
-            // The gateway and the certificates count these by themselves.
+            // The gateway and the certificates keep their own counts, which are copied here.
             self.connections.set(gateway.connections() as u64);
             self.watches.set(gateway.watches() as u64);
             for (code, count) in gateway.responses() {

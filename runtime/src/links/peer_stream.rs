@@ -9,20 +9,20 @@ use iosdb_core::{
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
 
-/// Maximum bytes that wait for the socket. Bulk data takes at most one window of them.
+/// Maximum bytes that wait for the socket. Bulk data takes at most one send window of these bytes.
 const UNSENT_MAX: usize = 16 << 20;
 
 /// An event for the node.
 pub(super) enum LinkEvent {
     Message(PeerMessage),
-    /// Bulk data moves on the link, and more is under way.
+    /// A bulk transfer on the link is making progress, and is not complete yet.
     Transferring,
 }
 
 pub(super) struct PeerStream {
     pub(super) pipe: Pipe,
     reader: LinkReader,
-    /// Each frame as its chunks.
+    /// The queued frames, each as a list of chunks.
     outbox: Outbox<Arc<[Bytes]>>,
 }
 
@@ -40,8 +40,8 @@ impl PeerStream {
         has_room
     }
 
-    /// Sends any peer message to a client before its connection is closed. The kind of the frame shows the client that
-    /// this is the wrong port, and not a member that is down behind a proxy.
+    /// Sends an arbitrary peer message to a client before its connection is closed. The kind of the frame shows the
+    /// client that this is the wrong port, rather than a member that is down behind a proxy.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -59,7 +59,7 @@ impl PeerStream {
         has_room
     }
 
-    /// Queues as much bulk data for the socket as the window permits.
+    /// Queues as much bulk data for the socket as the send window permits.
     fn release(&mut self, now: Time) {
         while let Some(piece) = self.outbox.next(now) {
             self.pipe.push(Encoded::Piece(&piece.head()));
@@ -73,8 +73,9 @@ impl PeerStream {
         }
     }
 
-    /// Reads at most one iteration's share, and appends the events in it to `arrivals`. A peer that is not `identified`
-    /// must begin with a message, so that an unknown sender cannot fill the send queue with echo frames.
+    /// Reads at most this connection's share of one loop iteration, and appends the resulting events to `arrivals`. A
+    /// peer that is not `identified` must begin with a message, so that an unknown sender cannot fill the send queue
+    /// with echo frames.
     pub(super) fn read(
         &mut self,
         now: Time,
@@ -108,7 +109,7 @@ impl PeerStream {
             }
             Ok(())
         });
-        // A correct peer waits for its echoes, so only one that reads nothing can exceed the bound.
+        // A correct peer waits for its echoes, so only a peer that reads nothing can exceed this limit.
         if self.pipe.queued() < 4 * UNSENT_MAX {
             (0..echoes).for_each(|_| self.pipe.push(Encoded::Piece(&PIECE_ACK)));
             self.release(now);

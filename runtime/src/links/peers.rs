@@ -3,8 +3,10 @@
 //! ```text
 //! connecting side  Dialing --established--> Up --lost--> (backoff) --> Dialing
 //! listening side   Unidentified --first frame: Hello--> Up --lost--> wait for the peer to connect again
-//! ``` The member with the higher id connects first. After a second without a link the other member dials too, because
-//! it may be the only one that knows an address: its peer has moved, or does not know of it yet.
+//! ```
+//!
+//! The member with the higher id connects first. After a second without a link, the other member dials too. It may be
+//! the only one that knows an address, because its peer has moved or does not know of it yet.
 //!
 //! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
 //! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
@@ -63,7 +65,7 @@ pub(crate) struct Peers {
     me: NodeId,
     /// The addresses in this member's configuration file.
     listed: BTreeMap<NodeId, String>,
-    /// The timing of this member, from which links derive their windows.
+    /// The timing options of this member, from which links derive their send windows.
     options: Options,
     listener: Listener,
     sockets: Slab<Socket>,
@@ -73,7 +75,7 @@ pub(crate) struct Peers {
     unsent: Vec<u64>,
     /// A lower bound of all deadlines. It is recomputed when it passes.
     due: Time,
-    /// By peer, the connection that carries its messages.
+    /// For each peer, the connection that carries its messages.
     up: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
     names: Resolver<NodeId>,
@@ -89,9 +91,9 @@ pub(crate) struct Peers {
 struct Socket {
     stream: PeerStream,
     state: LinkState,
-    /// Whether it is in `Peers::ready`.
+    /// Whether the connection is listed in `Peers::ready`.
     ready: bool,
-    /// Whether it is in `Peers::unsent`.
+    /// Whether the connection is listed in `Peers::unsent`.
     unsent: bool,
 }
 
@@ -158,7 +160,8 @@ impl Peers {
         let mut before = std::mem::take(&mut self.dials);
         self.reachability.retain(members_now);
         for peer in members_now.union(further).iter() {
-            // A connection to another member's address would replace the good link to that member.
+            // Skip a listed address that now belongs to another member: connecting to it would replace the working link
+            // to that member.
             let listed = self.listed.get(&peer).filter(|at| members.values().flatten().all(|other| other != *at));
             let texts: Vec<&String> = members.get(&peer).into_iter().flatten().chain(listed).collect();
             if votes {
@@ -296,7 +299,7 @@ impl Peers {
         }
     }
 
-    /// Sends the queued data. A frame for several peers leaves with a single io_uring call where possible: otherwise
+    /// Sends the queued data. A frame for several peers is sent with a single io_uring call where possible: otherwise
     /// the first peer to get it might be woken on this processor and delay the others.
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut unsent = std::mem::take(&mut self.unsent);
@@ -435,7 +438,7 @@ impl Peers {
         }
     }
 
-    /// Reads from one connection, at most one iteration's share. The error says why to close it.
+    /// Reads from one connection, at most its share of one loop iteration. The error says why to close it.
     fn read(
         &mut self,
         now: Time,

@@ -1,8 +1,8 @@
 //! Logs which members cannot be reached, at which address, and why.
 //!
-//! A restarting member is down for a few seconds, so nothing is logged within [`GRACE`]. Then there is one line,
-//! repeated with exponential backoff up to an hour, and another when the member is reached again. *Reached* means that
-//! the member has sent a Hello: an open port alone may belong to another program.
+//! A restarting member is down for a few seconds, so nothing is logged within [`GRACE`]. After that a warning is
+//! logged, and repeated with exponential backoff up to an hour. Another line is logged when the member is reached
+//! again. *Reached* means that the member has sent a Hello: an open port alone may belong to another program.
 
 use iosdb_core::{NodeId, NodeSet, Span, Time};
 use iosdb_net::LogLimiter;
@@ -20,7 +20,7 @@ pub(super) struct Reachability {
 
 #[derive(Debug)]
 struct Peer {
-    /// The configured address, if this member connects to the other; `None` if the other connects to this one.
+    /// The peer's configured address, if this member connects to the peer; `None` if the peer connects to this member.
     address: Option<String>,
     /// `None` while a link exists on which the peer has sent a Hello.
     outage: Option<Outage>,

@@ -10,7 +10,8 @@
 //!
 //! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and for a counter with
 //! `_total`. Alerts and dashboards rely on them, so a metric that changes its meaning gets a new name. The help text is
-//! also the entry in `docs/operations.md`: `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` rewrites that.
+//! also the entry in `docs/operations.md`: `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates
+//! those entries.
 
 mod status;
 
@@ -85,7 +86,8 @@ impl Registry {
     }
 
     fn add(&self, name: &str, help: &str, metric: impl Metric) {
-        // The encoder appends the suffix. Declarations have it too, so that a search for the name finds them.
+        // The encoder appends the suffix. Declared names include it anyway, so that a search for the full name finds
+        // the declaration.
         let name = match metric.metric_type() {
             MetricType::Counter => name.strip_suffix("_total").expect("the name of a counter ends with _total"),
             _ => name,

@@ -12,7 +12,7 @@ use prometheus_client::{
 };
 use std::fmt;
 
-/// Name, value and help text. A name that ends with `_total` is that of a counter, any other that of a gauge.
+/// Name, value and help text. The metric is a counter if its name ends with `_total`, and a gauge otherwise.
 type Row = (&'static str, fn(&Diagnostics) -> u64, &'static str);
 
 #[rustfmt::skip]
@@ -81,7 +81,7 @@ fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
 }
 
 impl Diagnostics {
-    /// The rows of [`TABLE`], and the metrics that have labels or are no natural numbers.
+    /// The rows of [`TABLE`], and the metrics that have labels or values other than natural numbers.
     pub(super) fn metrics(&self) -> Registry {
         let (page, report) = (Registry::default(), &self.report);
         let Report { status, host, .. } = report;

@@ -59,7 +59,7 @@ pub enum Stream {
     Flow,
     /// The keys of a watch, when it begins, and how fast its events are consumed.
     Watch,
-    /// The member that crashes after the core has repaired itself, and how.
+    /// Which member crashes after the stable members have repaired themselves, and how.
     LastCrash,
     /// When a client claims the lock, and how long it waits for it and keeps it.
     Claim,
@@ -100,7 +100,7 @@ impl Chooser {
         Self { seed: mix(seed ^ WORD) }
     }
 
-    /// 64 random bits for the subject given by `words`.
+    /// Returns 64 random bits for the decision that `words` identify.
     pub fn u64(self, stream: Stream, words: &[u64]) -> u64 {
         let mut state = self.seed ^ fold(stream as u64 ^ WORD, STEP);
         for word in words {

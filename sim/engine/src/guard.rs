@@ -41,13 +41,13 @@ pub fn caught<R>(run: impl FnOnce() -> R) -> Result<R, String> {
     result.ok_or(message)
 }
 
-/// Runs a scenario. A panic, such as a failed assertion in the core, is reported as a violation.
+/// Runs a scenario. A panic, such as a failed assertion in a node, is reported as a violation.
 pub fn run_caught(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenario) -> Outcome {
     let (result, message) = guarded(|| run(scenario));
     let text = format!("an assertion does not hold: {message}");
     match result {
         Some(mut outcome) => {
-            // The world detects a panicking node itself, but only the panic hook knows the location.
+            // The simulator notices by itself that a node panicked, but only the panic hook knows the source location.
             if let Some(violation) = outcome.violation.as_mut().filter(|_| !message.is_empty()) {
                 violation.text = text;
             }

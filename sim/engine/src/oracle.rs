@@ -37,7 +37,7 @@ oracles! {
     Acceptance = "acceptance",
     /// An acceptance is durable before it is acknowledged or counted.
     Durability = "durability",
-    /// Everything durable is found again after a restart and reported in every promise, if only as unknown. A cluster
+    /// Everything durable is found again after a restart and reported in every promise, at least as unknown. A cluster
     /// that is rebuilt from a phase 1 quorum of disks has everything that was chosen.
     Recovery = "recovery",
     /// If a batch is chosen in one view, or may still be, every later view proposes the same batch.
@@ -54,13 +54,14 @@ oracles! {
     /// earlier entries are durable there and known to be committed. Only its voters vote, and a new disk numbers its
     /// requests above those of the disk that it replaces.
     Epoch = "epoch",
-    /// Nothing is proposed beyond the chosen prefix plus the window, nor again beyond the window of its new leader.
+    /// Nothing is proposed beyond the chosen prefix plus the window, or re-proposed beyond the new leader's window.
     Window = "window",
     /// With index exclusivity, no index ever carries two different client batches.
     Exclusivity = "exclusivity",
     /// A node that answers a linearizable read has executed everything that any member had executed when the read
-    /// arrived. It is a leader that a phase 2 quorum followed after that, a leader with a lease while no phase 1 quorum
-    /// has promised a higher view, or a participant that has learned the last log index of a phase 1 quorum.
+    /// arrived. The node is a leader that a phase 2 quorum confirmed after the read arrived, a leader with a lease
+    /// while no phase 1 quorum has promised a higher view, or a participant that has learned the last log index of a
+    /// phase 1 quorum.
     Read = "read",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     Once = "once",
@@ -69,7 +70,8 @@ oracles! {
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
     /// A watch gets every event of its keys once and in order, all events of a revision together, and learns of
-    /// progress only with or after the events before it. It ends only if events that it lacks are compacted.
+    /// progress only with or after the events before it. The watch ends only if events that it has not yet received are
+    /// compacted.
     Watch = "watch",
     /// A lock, an election or a semaphore has no more holders than permits, a lease lasts as long as its holder
     /// believes, tokens grow, a release leaves no key, and observers see the leaders in order.
@@ -87,9 +89,9 @@ oracles! {
     Liveness = "liveness",
     /// Load alone causes no election, and ends no session or lease that its owner refreshes.
     Stability = "stability",
-    /// Under steady overload, the writes that are executed in time use at least half of the bottleneck.
+    /// Under steady overload, the writes that are executed in time use at least half of the bottleneck's capacity.
     Goodput = "goodput",
-    /// After a load or a fault, service is normal within a small multiple of the time that the backlog needs.
+    /// After a load or a fault, service is normal within a small multiple of the time needed to clear the backlog.
     Resumption = "resumption",
     /// Bytes sent, and bytes in the log, stay within a small multiple of the bytes of distinct requests.
     Amplification = "amplification",
@@ -153,8 +155,8 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// The part of the text that is equal when the same defect shows in another run: the sentence without members,
-    /// views, indexes and contents. Oracles that check a whole run count as one property each.
+    /// The part of the text that stays the same when the same defect appears in another run: the sentence without
+    /// members, views, indexes and contents. Oracles that check a whole run count as one property each.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();

@@ -41,7 +41,7 @@ macro_rules! counters {
                 match self { $(Counter::$name => CounterKind::$kind,)* }
             }
 
-            /// Whether a campaign should reach it. The exceptions are counters that should stay zero.
+            /// Whether a campaign should make this counter nonzero. False for counters that should stay zero.
             pub fn is_wanted(self) -> bool {
                 !matches!(self, Counter::Invalid | Counter::Undecided)
             }
@@ -89,7 +89,7 @@ counters! {
     CrashesProcess: Fault = "crashes_process",
     /// Power losses of members.
     CrashesPower: Fault = "crashes_power",
-    /// Members that crashed after the core had repaired itself.
+    /// Members that crashed after the stable members had repaired themselves.
     LastCrashes: Fault = "last_crashes",
     /// Crashes in the middle of a node's step, with outputs still to perform.
     CrashesMidStep: Fault = "crashes_mid_step",
@@ -133,15 +133,15 @@ counters! {
     DisksReplaced: Fault = "disks_replaced",
     /// Disks that lost data they had reported as synced.
     SyncsForgotten: Fault = "syncs_forgotten",
-    /// Old copies restored to a disk whose later incarnations are known to the peers.
+    /// Restores of an old disk copy when the peers already knew a later incarnation.
     CopiesKnown: Fault = "copies_known",
-    /// Old copies restored to a disk without any way to detect it.
+    /// Restores of an old disk copy that nobody could detect.
     CopiesUnseen: Fault = "copies_unseen",
     /// Clocks that ran at a wrong rate.
     ClocksSkewed: Fault = "clocks_skewed",
     /// Clocks that jumped forward.
     ClocksLeapt: Fault = "clocks_leapt",
-    /// Clocks that jumped backward and stood still for their node.
+    /// Clocks that jumped backward, so that time stood still for their node.
     ClocksHeldBack: Fault = "clocks_held_back",
     /// Nodes whose links were slow.
     LinksSlow: Fault = "links_slow",
@@ -208,7 +208,7 @@ counters! {
     Transfers: Protocol = "transfers",
     /// Messages with client commands that leaders took from participants.
     Forwards: Protocol = "forwards",
-    /// Indexes that leaders reported for some of those commands.
+    /// Log indexes that leaders reported for forwarded commands.
     ForwardsPlaced: Protocol = "forwards_placed",
     /// Thrifty proposals that were finally sent to all members.
     ThriftyWidened: Protocol = "thrifty_widened",
@@ -220,7 +220,7 @@ counters! {
     Delegated: Protocol = "delegated",
     /// Proposals moved to another delegate because the first was too slow.
     DelegatesReplaced: Protocol = "delegates_replaced",
-    /// Entries found unreadable at a start whose id slot was intact.
+    /// Entries that were unreadable at a start, although their id slot was intact.
     RottenFound: Protocol = "rotten_found",
     /// Starts that found an incomplete log.
     LossesFound: Protocol = "losses_found",
@@ -238,7 +238,7 @@ counters! {
     SnapshotTransfers: Protocol = "snapshot_transfers",
     /// Snapshot transfers resumed after an interruption or with another sender.
     SnapshotsResumed: Protocol = "snapshots_resumed",
-    /// Snapshot transfers given up.
+    /// Snapshot transfers that were abandoned.
     SnapshotsGivenUp: Protocol = "snapshots_given_up",
     /// Snapshots installed from a peer.
     Installs: Protocol = "installs",
@@ -280,7 +280,7 @@ counters! {
     OldReads: Protocol = "old_reads",
     /// Client requests that were executed.
     Executed: Protocol = "executed",
-    /// Repeated requests that got the first reply.
+    /// Duplicate requests that were answered with the original reply.
     Repeated: Protocol = "repeated",
     /// Client sessions that expired.
     SessionsExpired: Protocol = "sessions_expired",
@@ -374,7 +374,7 @@ impl Sent {
         self.0.iter().sum()
     }
 
-    /// Every kind with its name and number.
+    /// The name of every message kind, with its count.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let between_members = |kind: &MessageKind| !matches!(kind, MessageKind::Request | MessageKind::Response);
         let kinds = MessageKind::NAMES.iter().filter(move |(kind, _)| between_members(kind));
@@ -400,7 +400,7 @@ pub struct Outcome {
     pub checks: Checks,
     /// For each line of the plan, whether it acted.
     pub fired: Vec<bool>,
-    /// For each override, whether it decided anything.
+    /// For each override, whether it was ever applied.
     pub used: Vec<bool>,
     /// A hash over every event; equal runs have equal digests.
     pub digest: u64,

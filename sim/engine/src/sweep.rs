@@ -30,7 +30,7 @@ pub type RunnerFactory<'m, R> = &'m (dyn Fn() -> R + Sync);
 
 /// Out of a million seeds, this many are run twice and must give the same digest.
 const RERUN_PER_MILLION: u32 = 20_000;
-/// Maximum number of runs measured for the share of checks.
+/// Maximum number of runs used to measure the share of time spent in checks.
 const MEASURED_RUNS_MAX: u64 = 64;
 
 /// Every `of`-th seed, starting with the `index`-th.
@@ -145,7 +145,7 @@ impl Sweep {
             let mut runner = new_runner();
             loop {
                 if should_stop() {
-                    // A thread that finds no seed left was not cut short.
+                    // The sweep counts as cut short only if seeds were left when it stopped.
                     cut_short.fetch_or(next.load(Ordering::Relaxed) < total, Ordering::Relaxed);
                     break;
                 }
@@ -225,7 +225,7 @@ pub fn second_run(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome
     Some(Violation { oracle: Oracle::Determinism, time: first.ended.min(second.ended), text })
 }
 
-/// The first event in which two traces differ, as a hint to the hidden input.
+/// The first event in which two traces differ, as a hint to the source of the nondeterminism.
 fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
     let (one, other) = (trace(), trace());
     let same = one.iter().zip(&other).take_while(|(one, other)| one == other).count();

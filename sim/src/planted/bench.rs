@@ -54,13 +54,14 @@ pub struct Trial {
     pub spec: Spec,
     /// One result per campaign.
     pub results: Vec<CampaignResult>,
-    /// False if a missed bug changed no digest: no seed enters its code, or nothing depends on it.
+    /// False if a missed bug changed no digest, which means that no seed reaches its code, or that the code has no
+    /// effect.
     pub exercised: bool,
     /// The shrunk scenario of the first campaign that found the bug.
     pub small: Option<ShrunkScenario>,
 }
 
-/// A failing scenario after shrinking, by the simulator that contains the bug.
+/// A failing scenario that was shrunk by the simulator built with the bug.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ShrunkScenario {
     /// The number of directives.
@@ -86,7 +87,7 @@ impl Bench {
         let mut results = Vec::new();
         for first in CAMPAIGNS {
             let result = campaign(&simulator, first..first + spec.seeds, &found)?;
-            // A bug that is missed, or a harmless change that is reported, decides the result.
+            // One campaign that misses a bug, or that reports a harmless change, is enough to fail the trial.
             let decided = result.caught.is_some() == spec.harmless;
             results.push(result);
             if decided {
@@ -170,7 +171,7 @@ fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
     format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
 }
 
-/// Runs seeds on one core until one fails.
+/// Runs seeds on one processor core until one fails.
 fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Result<CampaignResult, String> {
     let io_error = |error: std::io::Error| format!("cannot run {}: {error}", simulator.display());
     fs::create_dir_all(found).map_err(io_error)?;

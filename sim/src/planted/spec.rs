@@ -29,7 +29,7 @@ pub struct Spec {
     /// Names of the oracles that may find the bug first.
     #[serde(default)]
     pub oracles: Vec<String>,
-    /// The number of seeds in which a campaign must find it.
+    /// A campaign must find the bug within this many seeds.
     pub seeds: u64,
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,

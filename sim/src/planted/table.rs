@@ -39,7 +39,7 @@ struct Row {
     caught: String,
     seeds: u64,
     seconds: f64,
-    /// The lines of the shrunk scenario and the seconds that shrinking took, if the bug was found.
+    /// The number of lines of the shrunk scenario, and the seconds that shrinking took, if the bug was found.
     small: Option<(usize, f64)>,
 }
 

@@ -25,7 +25,7 @@ pub(super) struct SimClient {
     /// The member at each endpoint and the state of the connection to it.
     calls: Vec<(NodeId, Call)>,
     timer: Option<(Handle, Time)>,
-    /// The request that it repeats.
+    /// The request that the client sends again and again.
     payload: Bytes,
     /// The number of requests started, and the time of the latest start.
     begun: (u64, Time),
@@ -43,7 +43,8 @@ impl Cluster<'_> {
     pub(super) fn create_clients(&mut self) {
         let nodes = self.setup.nodes;
         for name in 0..self.setup.conditions.outstanding {
-            // Each client knows one member, evenly distributed. If members forward requests, it stays with that one.
+            // Each client knows one member, and clients are spread evenly over the members. If members forward
+            // requests, a client stays with its member.
             let member = NodeId(name % nodes);
             // The attempt timeout of clients equals the election timeout.
             let try_timeout = self.setup.options().election_timeout;
@@ -60,8 +61,8 @@ impl Cluster<'_> {
                 payload: iosdb_store::encode(&[put]).expect("one operation is a request"),
                 begun: (0, Time::ZERO),
             });
-            // The first requests are sent after a leader is elected. A refused client would move to a member that
-            // accepts its requests and stay there.
+            // The first requests are sent after a leader is elected. Otherwise a refused client would move to a member
+            // that accepts its requests and stay there.
             let begun = Time::ZERO + Span(WARM_UP.0 / 2);
             let at = begun + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(name)]));
             self.queue.put(at, Class::Ready, Scheduled::Begin { client: name });
@@ -172,8 +173,8 @@ impl Cluster<'_> {
             ClientOutput::Complete { outcome, .. } => {
                 let (now, (_, began)) = (self.now(), self.client(client).begun);
                 match outcome {
-                    Outcome::Done { .. } => self.meter.done(began, now),
-                    Outcome::NotDone { .. } | Outcome::Unknown { .. } => self.meter.failed(),
+                    Outcome::Done { .. } => self.meter.count_answer(began, now),
+                    Outcome::NotDone { .. } | Outcome::Unknown { .. } => self.meter.count_failure(),
                 }
                 let (number, _) = self.client(client).begun;
                 let words = [u64::from(client), number];

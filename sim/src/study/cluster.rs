@@ -1,8 +1,8 @@
 //! A single measured run: real nodes and real clients on the network of [`super::wires`], in simulated time.
 //!
 //! This is a driver like that of the simulated world, and shares its event queue, disks and clocks. Nothing fails here
-//! unless the setup says so, and traffic is measured instead of checked. The sweeps of seeds therefore do not pay for
-//! it. Messages travel as values and count with their encoded size.
+//! unless the setup says so, and traffic is measured instead of checked. Being separate, it does not slow down the
+//! sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
 //!
 //! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
@@ -169,7 +169,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Runs until this many more requests are answered. Returns their figures and the number of snapshots taken.
+    /// Runs until this many more requests are answered. Returns the figures for that interval and the number of
+    /// snapshots taken.
     pub(super) fn interval(&mut self, requests: u64) -> (Figures, u64) {
         let members = self.members.len();
         self.meter.begin(self.now());
@@ -226,7 +227,7 @@ impl<'a> Cluster<'a> {
         let bytes = self.encoded_size(&message);
         let kind = Subject::of(&message).kind;
         for peer in to.iter() {
-            self.meter.message(kind, bytes);
+            self.meter.count_message(kind, bytes);
             self.send(from.0, peer.0, bytes, Content::Peer(message.clone()));
         }
     }
@@ -296,7 +297,7 @@ impl<'a> Cluster<'a> {
         member.powered = true;
         for peer in (0..self.setup.nodes).map(NodeId) {
             if peer != id && self.member(peer).node.is_some() {
-                // Time for a handshake.
+                // The link comes up after the time of a handshake.
                 let at = now + self.wires.distance(usize::from(id.0), usize::from(peer.0)).times(2);
                 self.queue.put(at, Class::Ready, Scheduled::Link { node: id, peer, up: true });
                 self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: true });
@@ -364,7 +365,7 @@ impl<'a> Cluster<'a> {
         if self.member(id).node.is_none() {
             return;
         }
-        self.meter.syncs();
+        self.meter.count_sync();
         let (_, next) = self.member(id).disk.complete(op);
         if let Some((op, latency)) = next {
             self.queue.put(now + latency, Class::Ready, Scheduled::DiskDone { node: id, op });
@@ -411,7 +412,7 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // Under some conditions no leader is elected. The figures show this, whichever member is used here.
+        // Under some conditions no leader is elected. The figures then show that, so any member can stand in here.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;

@@ -16,8 +16,8 @@ use std::fmt::Write;
 
 /// The number of intervals in a run.
 const INTERVALS: u64 = 10;
-/// The permitted relative difference between the first and the last interval: session ids and log indexes grow with the
-/// age of the cluster and take more bytes.
+/// The permitted relative difference between the first and the last interval. It is needed because session ids and log
+/// indexes grow with the age of the cluster and take more bytes.
 const DRIFT: f64 = 0.05;
 /// Size of a log segment in bytes; small, so that undeleted segments show soon.
 const SEGMENT: u64 = 128 << 10;
@@ -157,7 +157,7 @@ pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
 mod tests {
     use super::*;
 
-    /// Too short for a check of the 99th percentile, which here depends on a few random delays.
+    /// A run that is too short to check the 99th percentile, which here depends on a few random delays.
     fn short(snapshot_interval: u64) -> Vec<Interval> {
         run(&setup(snapshot_interval, 1), 20_000, &Usage::default)
     }

@@ -56,7 +56,8 @@ fn range(ratios: &[Ratio]) -> String {
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
 }
 
-/// Compares two cells of the grid for each cluster size that has both and more than one member in a majority.
+/// Compares two cells of the grid for each cluster size at which both cells exist and a majority has more than one
+/// member.
 fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(&Figures) -> f64) -> Vec<Ratio> {
     let figures = |nodes: u8, cell: Option<(u8, Mode)>| {
         let (replication, mode) = cell?;
@@ -69,9 +70,9 @@ fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(
     study.plan.nodes.iter().filter(|nodes| Setup::majority(**nodes) > 1).filter_map(ratio).collect()
 }
 
-/// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. It must never be
-/// worse, and it must be better wherever it has fewer members to wait for. (With a majority of three members, a
-/// delegate only waits for the leader.)
+/// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. The smallest quorum
+/// must never be worse, and it must be better wherever it has fewer members to wait for. (With a majority of three
+/// members, a delegate only waits for the leader.)
 fn smaller_is_better(study: &Study, mode: Mode) -> Vec<Finding> {
     let cells = |nodes: u8| [Some((1, mode)), Some((Setup::majority(nodes), mode))];
     let throughput = compare(study, cells, Figures::throughput);
@@ -142,7 +143,8 @@ fn growth(study: &Study, mode: Mode) -> Option<Finding> {
     })
 }
 
-/// For each outage and cluster: its first run, and the longest gaps of all its runs in election timeouts, ascending.
+/// For each kind of outage and each cluster: the first run, and the longest time without answers in each run, in
+/// election timeouts and in ascending order.
 pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
     let mut groups: Vec<(&Run, Vec<f64>)> = Vec::new();
     for run in study.part(Part::Outages) {

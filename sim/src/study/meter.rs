@@ -98,21 +98,21 @@ impl Meter {
         self.last_done = now;
     }
 
-    /// A member or a client sends. Bytes of clients are not counted.
+    /// Counts bytes that a member sends. Does nothing if the sender is a client.
     pub fn count_sent(&mut self, from: usize, bytes: u64) {
         if let Some(sent) = self.sent.get_mut(from).filter(|_| self.since.is_some()) {
             *sent += bytes;
         }
     }
 
-    /// A member or a client receives. Bytes of clients are not counted.
+    /// Counts bytes that a member receives. Does nothing if the receiver is a client.
     pub fn count_received(&mut self, to: usize, bytes: u64) {
         if let Some(received) = self.received.get_mut(to).filter(|_| self.since.is_some()) {
             *received += bytes;
         }
     }
 
-    pub fn message(&mut self, kind: MessageKind, bytes: u64) {
+    pub fn count_message(&mut self, kind: MessageKind, bytes: u64) {
         if self.since.is_some() {
             let (messages, sum) = self.kinds.entry(kind).or_default();
             *messages += 1;
@@ -120,7 +120,7 @@ impl Meter {
         }
     }
 
-    pub fn syncs(&mut self) {
+    pub fn count_sync(&mut self) {
         self.syncs += u64::from(self.since.is_some());
     }
 
@@ -128,8 +128,8 @@ impl Meter {
         self.elections += u64::from(self.since.is_some());
     }
 
-    /// A request that started at `began` is answered.
-    pub fn done(&mut self, began: Time, now: Time) {
+    /// Records the answer to a request that started at `began`.
+    pub fn count_answer(&mut self, began: Time, now: Time) {
         if self.since.is_some() {
             self.latencies.push(now.since(began));
             self.gap = self.gap.max(now.since(self.last_done));
@@ -137,8 +137,8 @@ impl Meter {
         }
     }
 
-    /// A request ends as not done or unknown.
-    pub fn failed(&mut self) {
+    /// Counts a request that ended as not done or unknown.
+    pub fn count_failure(&mut self) {
         self.failed += u64::from(self.since.is_some());
     }
 
@@ -186,10 +186,10 @@ mod tests {
     fn longest_gap_includes_the_tail_and_warm_up_is_excluded() {
         let mut meter = Meter::new(2);
         meter.count_sent(0, 99);
-        meter.done(Time(0), Time(5));
+        meter.count_answer(Time(0), Time(5));
         meter.begin(Time(100));
         for at in [110, 115] {
-            meter.done(Time(105), Time(at));
+            meter.count_answer(Time(105), Time(at));
         }
         for (from, bytes) in [(0, 7), (1, 5), (2, 1000)] {
             meter.count_sent(from, bytes);

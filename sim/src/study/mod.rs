@@ -118,8 +118,8 @@ impl Plan {
         setups
     }
 
-    /// A cluster of [`TYPICAL`] size in every mode. The first mode also gets a small cluster and a small phase 2
-    /// quorum.
+    /// A cluster of [`TYPICAL`] size in every mode. The first mode is also run with a small cluster and with a small
+    /// phase 2 quorum.
     fn outages(&self) -> Vec<Setup> {
         let mut clusters: Vec<_> = self.modes.iter().map(|mode| (TYPICAL, Setup::majority(TYPICAL), *mode)).collect();
         clusters.extend(self.modes.iter().take(1).flat_map(|mode| [(3, 2, *mode), (TYPICAL, 2, *mode)]));

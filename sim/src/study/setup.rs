@@ -159,7 +159,7 @@ pub struct Conditions {
 }
 
 impl Default for Conditions {
-    /// As in the evaluation of Flexible Paxos, with a disk added.
+    /// The conditions of the Flexible Paxos paper's evaluation, with a disk added.
     fn default() -> Self {
         Self {
             bits_per_second: 10_000_000,
@@ -203,7 +203,7 @@ impl Setup {
         Configuration::new(ConfigurationDraft {
             members: (0..self.nodes).map(NodeId).collect(),
             quorum: QuorumSpec::Fixed(i64::from(self.replication)),
-            // Small enough to be full soon, so that a run reaches its steady state.
+            // The history is small enough to fill up soon, so that a run reaches its steady state.
             history_bytes: 1 << 16,
             ..ConfigurationDraft::default()
         })

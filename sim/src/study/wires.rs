@@ -25,7 +25,7 @@ struct Wire {
     up_free: Time,
     /// The time at which everything queued for it at the switch has left.
     down_free: Time,
-    /// The factor by which its bandwidth is lower and its latency higher.
+    /// The factor by which this machine's bandwidth is reduced and its latency increased.
     slow: u64,
 }
 

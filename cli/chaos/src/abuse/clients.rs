@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// The key that `deaf` connections read again and again.
+/// The key that `deaf` connections request repeatedly, without reading the replies.
 pub const LARGE_KEY: &[u8] = b"bench/large";
 /// The size of its value in bytes.
 pub const LARGE_VALUE_SIZE: usize = 512 << 10;
@@ -36,13 +36,13 @@ const TICK: Duration = Duration::from_millis(1);
 /// The number of connections of each kind.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientCounts {
-    /// Send one request and then stay silent.
+    /// Connections that send one request and then stay silent.
     pub idle: usize,
-    /// Send garbage, and reconnect when they are closed.
+    /// Connections that send garbage, and reconnect when they are closed.
     pub garbage: usize,
-    /// Request much data and never read it; reconnect when they are closed.
+    /// Connections that request a lot of data and never read it. They reconnect when they are closed.
     pub deaf: usize,
-    /// etcd clients. A third each sends garbage, stalls in the handshake, or never reads.
+    /// etcd clients. One third send garbage, one third stall in the handshake, and one third never read.
     pub etcd: usize,
 }
 
@@ -59,7 +59,7 @@ pub struct Targets {
     pub etcd: SocketAddr,
 }
 
-/// The behaviour of the member towards the abusive connections.
+/// How the member treated the abusive connections.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct AbuseStats {
     /// Idle connections that were still open at the end.
@@ -118,7 +118,7 @@ struct ActiveClients {
     counts: ClientCounts,
     payloads: [Vec<u8>; 4],
     read_requests: Vec<u8>,
-    /// A request of a client of etcd for the same value.
+    /// An etcd range request for the large value.
     range_request: Vec<u8>,
     observed: AbuseStats,
 }
@@ -206,7 +206,7 @@ fn range_request() -> Vec<u8> {
         let length = payload.len() as u8;
         [&[0, 0, length, kind, flags, 0, 0, 0, 1][..], payload].concat()
     };
-    // HPACK's static table has `:method POST` and `:scheme http`. Of path and authority, it has only the names.
+    // HPACK's static table has `:method POST` and `:scheme http`. For path and authority, it has only the names.
     let headers = [&[0x83, 0x86, 0x04, PATH.len() as u8][..], PATH.as_bytes(), b"\x41\x01h"].concat();
     let range = [&[10, LARGE_KEY.len() as u8][..], LARGE_KEY].concat();
     let message = [&[0, 0, 0, 0, range.len() as u8][..], &range].concat();

@@ -1,9 +1,9 @@
-//! `ios-chaos abuse`: measures how much many badly behaved clients of the leader slow down other clients.
+//! `ios-chaos abuse`: measures the slowdown of ordinary clients while many badly behaved clients connect to the leader.
 //!
 //! An open-loop load measures latency alternately without and with the abusive clients, so that other load on the
-//! machine affects both alike. The result is good if the 99th percentile does not grow too much (the median of all
-//! turns), if idle connections stay open and others are closed, and if the memory of the member grows by no more than
-//! [`ClientLimits::cost`].
+//! machine affects both measurements alike. The result is good if the 99th percentile does not grow too much (the
+//! median of all turns), if idle connections stay open and connections that send garbage are closed, and if the memory
+//! of the member grows by no more than [`ClientLimits::cost`].
 
 mod clients;
 
@@ -32,15 +32,16 @@ use iosdb_store::{Operation, encode};
 use serde_json::{Value, json};
 use std::{net::SocketAddr, path::PathBuf};
 
-/// Open files of this process besides the abusive connections.
+/// The number of file descriptors that this process needs besides those of the abusive connections.
 const OTHER_FILES: usize = 256;
 /// Timeout for the status of a member.
 const STATUS_TIMEOUT: Span = Span::millis(500);
 /// Timeout for the first leader of a new cluster.
 const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
-/// Memory that a member may need for a connection of a client of etcd, besides unread replies.
+/// Bytes of memory that a member may need for one etcd client connection, excluding unread replies.
 const ETCD_BYTES: usize = 64 << 10;
-/// Memory for a reply that is never read: the allocator rounds its length up, and a part waits for the socket.
+/// Bytes of memory for a reply that is never read. The allocator rounds its size up, and part of it waits for the
+/// socket.
 const UNREAD_BYTES: usize = LARGE_VALUE_SIZE + LARGE_VALUE_SIZE / 2;
 const WARM_UP: Span = Span::millis(500);
 
@@ -56,8 +57,8 @@ pub struct BenchAbuse {
     /// Number of connections that request 100 MiB per second and never read the answers
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub deaf: u32,
-    /// Number of connections to the `etcd` address. A third each sends garbage, stops during the handshake of
-    /// HTTP/2, and never reads a reply. Only the temporary cluster gets them
+    /// Number of connections to the `etcd` address. One third send garbage, one third stall in the handshake of
+    /// HTTP/2, and one third never read a reply. Only the temporary cluster gets them
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=1900))]
     pub etcd: u32,
     /// Requests per second of the other clients, whose latency is measured
@@ -111,8 +112,8 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
     on_cluster(global, bench, counts, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
 }
 
-/// `etcd` has the addresses for clients of etcd in the order of the endpoints, or none. `check` fails if a member of a
-/// temporary cluster has exited.
+/// Runs the benchmark on a running cluster. `etcd` lists the members' etcd addresses in the order of `endpoints`, or is
+/// empty. `check` fails if a member of a temporary cluster has exited.
 fn on_cluster(
     global: &Global,
     bench: &BenchAbuse,

@@ -13,7 +13,7 @@ use iosdb_store::{Operation, encode};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const PREFIX: &str = "bench/";
-/// Enough sessions that the excess load reaches the cluster, and does not wait in the clients.
+/// The number of sessions. It is high enough that excess load reaches the cluster instead of queueing in the clients.
 const SESSIONS: usize = 64;
 const CONNECTIONS: usize = 8;
 /// Clients that measure the capacity: enough to keep the bottleneck busy, too few to overload it.
@@ -28,7 +28,7 @@ pub struct Audit {
     pub not_done_but_written: usize,
     /// Reported as done, but the key does not exist.
     pub done_but_missing: usize,
-    /// Refused at the only attempt, but reported as unknown.
+    /// Refused on their only attempt, but reported as unknown.
     pub refused_but_unknown: usize,
 }
 
@@ -55,7 +55,7 @@ impl Writers {
         Ok(Self { driver, value: vec![b'x'; value_size], next: 0, outcomes: Outcomes::default() })
     }
 
-    /// The writes per second of a closed loop.
+    /// Measures the capacity in writes per second, with a closed loop.
     pub fn capacity(&mut self, window: Span) -> Result<f64, CommandError> {
         let free = [self.driver.now(); CAPACITY_CLIENTS].into();
         let schedule = Schedule::Closed { free, interval: Span::ZERO };
@@ -66,7 +66,7 @@ impl Writers {
     }
 
     /// Offers `rate` writes per second, whatever their outcomes. Queues may grow until the first timeouts, so the
-    /// window begins only then.
+    /// measurement begins only after one `timeout`.
     pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, CommandError> {
         let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, free: u32::MAX };
         self.run(schedule, timeout, window, timeout)
@@ -77,7 +77,7 @@ impl Writers {
         self.outcomes.audit(keys)
     }
 
-    /// Writes until the end of the window, and waits for all outcomes.
+    /// Writes until the end of the measurement, and waits for all outcomes.
     fn run(
         &mut self,
         mut schedule: Schedule,

@@ -35,7 +35,7 @@ use std::{
 const LOADS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
-/// Timeout for an answer without a bottleneck: from a new cluster, and after the last step.
+/// Timeout for an answer while there is no bottleneck: at the start of the cluster, and after the last step.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Args, Clone, Debug)]
@@ -114,7 +114,7 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluste
             (written, refreshing.join().expect("refreshing does not panic"))
         });
         cluster.check()?;
-        // A leader that has stepped down counts even if no candidate has begun a round yet.
+        // A leader that has stepped down counts as an election, even if no candidate has begun a round yet.
         let elections = cluster.round().saturating_sub(before).max(u64::from(!cluster.has_leader()));
         steps.push(Step { load, offered, writes: written?, refreshes, elections });
     }

@@ -10,7 +10,7 @@ const FONT: &str = "sans-serif";
 /// Colours that people with a colour deficiency can tell apart (Okabe and Ito).
 const COLOURS: [RGBColor; 3] = [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(0, 158, 115)];
 
-/// A name, and points of load and value.
+/// A line of the plot: its name, and its (load, value) points.
 type Line = (&'static str, Vec<(f64, f64)>);
 
 pub fn draw(report: &Report) -> Result<String, Box<dyn Error>> {

@@ -10,7 +10,7 @@ use iosdb::{
 use iosdb_core::Span;
 use serde_json::{Value, json};
 
-/// The least goodput at the highest load, as a share of the best step.
+/// The minimum goodput at the highest load, as a fraction of the best step's goodput.
 const GOODPUT_MIN: f64 = 0.8;
 const REFRESH_MAX: Span = Span::secs(1);
 /// The largest share of a step's writes with an unknown outcome. Excess writes must be refused, not left to time out.
@@ -24,9 +24,9 @@ pub struct Refreshes {
 }
 
 pub struct Step {
-    /// A multiple of the capacity.
+    /// The offered load, as a multiple of the capacity.
     pub load: f64,
-    /// Writes per second.
+    /// The offered load in writes per second.
     pub offered: u64,
     pub writes: Measurement,
     pub refreshes: Refreshes,
@@ -77,13 +77,13 @@ pub struct Report {
     pub setup: String,
     /// Writes per second in a closed loop.
     pub capacity: f64,
-    /// In the order of their load.
+    /// The steps, in order of increasing load.
     pub steps: Vec<Step>,
     pub audit: Audit,
 }
 
 impl Report {
-    /// The goodput at the highest load, as a share of the best step.
+    /// The goodput at the highest load, as a fraction of the best step's goodput.
     fn goodput_share(&self) -> f64 {
         let best = self.steps.iter().map(|step| step.writes.done_in_window).max().unwrap_or(0);
         self.steps.last().map_or(0, |step| step.writes.done_in_window) as f64 / best.max(1) as f64

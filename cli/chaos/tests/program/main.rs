@@ -10,7 +10,7 @@ use std::{
     process::{Command, Output},
 };
 
-/// The program with these words, in a directory, and without the variables of Ios from the environment.
+/// A command that runs `ios-chaos` with `arguments` in `directory`, without any `IOS_` environment variables.
 fn ios_chaos(arguments: &str, directory: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ios-chaos"));
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("IOS_")) {

@@ -3,8 +3,8 @@
 use crate::{ios_chaos, report};
 use std::{fs, process::Command};
 
-/// Runs the benchmark with a bottleneck of 8 Mbit/s and values of 20 kB, of which 50 pass it in a second. Other tests
-/// share the machine, so this checks no limit on times; `.ci/run full` does.
+/// Runs the benchmark with a bottleneck of 8 Mbit/s and values of 20 kB, which allows 50 values per second. Other tests
+/// share the machine, so this checks no time limits; `.ci/run full` does.
 fn measure(bottleneck: &str) {
     let root = tempfile::tempdir().unwrap();
     let options = "--mbits 8 --value-size 20000 --seconds 1 --timeout 1s --plot plot.svg --json";
@@ -12,7 +12,7 @@ fn measure(bottleneck: &str) {
     let report = report(&output);
     let is_good = report["violations"].as_array().unwrap().is_empty();
     assert_eq!(output.status.code(), Some(if is_good { 0 } else { 8 }), "{report}");
-    // A thrifty leader may use its two links in turns.
+    // A thrifty leader may alternate between its two links, which can double the capacity.
     assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");
     let highest = &report["steps"][4];
     assert!(highest["load"] == 10.0 && highest["window_ns"] == 1_000_000_000, "{report}");

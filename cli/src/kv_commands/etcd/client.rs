@@ -112,7 +112,7 @@ impl EtcdClient {
                 chunk.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
                 match self.reply(call) {
-                    // Each further call would wait for the timeout too.
+                    // Fails at once, because each remaining call would also wait for the timeout.
                     Err(error) if error.is_lost() => return Err(error),
                     result => results.push(result),
                 }
@@ -121,7 +121,7 @@ impl EtcdClient {
         Ok(results)
     }
 
-    /// Watches all keys, in place of an earlier watch.
+    /// Watches all keys. This replaces any earlier watch.
     pub fn watch(&mut self, start_revision: i64) -> Result<(), CallError> {
         let (key, range_end) = (FIRST_KEY, FIRST_KEY);
         let create = WatchCreateRequest { key, range_end, start_revision, fragment: true, ..Default::default() };
@@ -158,7 +158,7 @@ impl EtcdClient {
         self.reply(call)
     }
 
-    /// Begins a call with one message. A member without a leader refuses it.
+    /// Begins a call with one message. An etcd member that has no leader refuses the call.
     fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
         loop {
             if let Some(mut call) = self.client.open(path, &[("hasleader", "true")])? {

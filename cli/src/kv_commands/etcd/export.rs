@@ -1,7 +1,7 @@
 //! `ios export --etcd`: copies the store to an etcd, with its leases, to roll back a migration.
 //!
 //! Both stores are compared key by key, and the differences are written, until a comparison finds none. The protocol of
-//! etcd cannot raise its revision, so the command ends with the option of `etcdutl` that does.
+//! etcd cannot raise its revision, so the command ends by printing the `etcdutl` option that can.
 
 use super::{
     COMPARISONS_MAX, CopyError, QUIET_PERIOD, after,
@@ -30,8 +30,8 @@ use iosdb_store::Part;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The gap between the last copied revision and the first one of etcd. The revision of Ios keeps growing while its
-/// leases expire.
+/// The gap between the last copied revision and the first revision that etcd will use. The revision of Ios keeps
+/// growing while its leases expire.
 const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// Makes the etcd at `url` equal to Ios.
@@ -54,7 +54,7 @@ pub fn export(
         let CommandError { exit, message, .. } = error.into_command_error();
         CommandError::new(exit, format!("{message}; to go on from here, repeat the command with --replace"))
     })?;
-    // etcdutl adds the number to the revision of etcd, which is high already after an earlier rollback.
+    // etcdutl adds this number to etcd's current revision, which may already be high after an earlier rollback.
     let bump = revision.0.saturating_sub(export.etcd.revision().map_err(to_error)?.cast_unsigned()) + REVISION_MARGIN;
     match global.output.unwrap_or(Format::Simple) {
         Format::Json => {
@@ -89,7 +89,7 @@ struct Remaining {
 }
 
 impl Export<'_> {
-    /// Copies until nothing has changed since the copy before.
+    /// Copies repeatedly, until a pass finds no change since the previous pass.
     fn copy(&mut self) -> Result<Compared, CopyError> {
         self.compare()?;
         for _ in 0..COMPARISONS_MAX {

@@ -1,4 +1,4 @@
-//! The bytes from and to etcd: a socket, with TLS if the address begins with `https://`.
+//! The byte stream to etcd: a socket, with TLS if the address begins with `https://`.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-/// The certificates for new connections. `None` is a connection without TLS.
+/// The certificates for new connections. `None` means no TLS.
 pub type Tls = Option<Arc<ClientConfig>>;
 
 pub enum Stream {
@@ -40,7 +40,7 @@ pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
 }
 
 impl Stream {
-    /// Puts TLS on a socket that is connected to `host:port`, and waits for the handshake.
+    /// Wraps a socket that is connected to `host:port` in TLS, if `tls` is set, and waits for the handshake.
     pub fn new(mut socket: TcpStream, address: &str, tls: &Tls) -> io::Result<Self> {
         let Some(config) = tls else { return Ok(Self::Plain(socket)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

@@ -22,7 +22,7 @@ use std::{
 /// Small files, because a faulty disk is slow to create them.
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
-/// The text that the runbook promises in the log and in the finding. Warnings have none.
+/// The text that, according to the runbook, appears in the log and in the finding. Empty for warnings.
 fn promised_text(name: &str) -> String {
     let runbook = read("docs/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
@@ -46,7 +46,7 @@ fn await_metric(cluster: &Cluster, id: u8, name: &str, value: u8) {
     eventually(&format!("{name} is {value}"), || metrics(cluster, id).contains(&sample));
 }
 
-/// Waits for metric and log line.
+/// Waits until the condition appears in its metric and in the log.
 fn assert_monitored(cluster: &Cluster, id: u8, name: &str) {
     await_metric(cluster, id, name, 1);
     let text = promised_text(name);
@@ -169,7 +169,7 @@ fn stalled_commits_are_reported() {
     let cluster = on_faulty_disks(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
-    // `etcdctl endpoint health` asks this besides a read, which still works.
+    // `etcdctl endpoint health` sends this request in addition to a read. The read still works.
     assert!(etcd(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
     assert_not_ready(&cluster, id, "commits-stalled");
 }
@@ -205,7 +205,7 @@ fn partition_between_two_members_is_reported() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["health", "--wait"]);
     for id in [1, 2] {
-        // Both still connect to n0, but nobody can connect to them.
+        // n1 and n2 still connect to n0, but nobody can connect to them.
         let host = cluster.addresses[usize::from(id)];
         cluster.kill(id);
         cluster.edit_config(|text| {
@@ -214,7 +214,7 @@ fn partition_between_two_members_is_reported() {
     }
     [1, 2].into_iter().for_each(|id| cluster.start_member(id));
     cluster.ios(&["put", "a", "1"]);
-    // The leader must be the member that reaches both.
+    // The leader must be n0, the only member that is connected to both others.
     eventually("n0 leads", || cluster.command(&["transfer", "--to", "0"]).output().is_ok() && cluster.leader() == 0);
     assert_visible(&cluster, 1, "peer-unreachable");
 }
@@ -345,7 +345,7 @@ fn changed_address_is_reported() {
     assert_visible(&cluster, 0, "address-changed");
 }
 
-/// One member with a self-signed certificate for its address, with this change.
+/// One member with a self-signed certificate for its address. `change` modifies the certificate's parameters.
 fn with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
     let mut cluster = Cluster::prepare(1, "");
     let (root, host) = (cluster.root.path().to_owned(), cluster.addresses[0].to_string());

@@ -106,7 +106,7 @@ fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
     let alias = |node| Member(node, OURS, "10.0.0.");
     for third in [alias(2), Down, Silent] {
         check(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
-        // One has the address that the cluster lists, and another one has two addresses.
+        // One member is given by the address that the cluster lists, or by two addresses.
         check(&[("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
         check(&[("n0", alias(0)), ("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
         check(&[("load-balancer", third), ("n0", alias(0)), ("n1", alias(1)), ("n2", Down)], Some(OURS));

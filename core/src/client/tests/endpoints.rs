@@ -71,10 +71,10 @@ fn leader_is_found_despite_wrong_redirects() {
     assert_eq!(finds_the_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
     // Two nodes that name each other come first in the ring.
     assert!(finds_the_leader(&[names(1), names(0), nobody(), nobody(), nobody()], 4) <= 10);
-    // One names another, which knows no leader and comes after it in the ring, or before it.
+    // One node redirects to another that knows no leader, and that comes after or before it in the ring.
     assert!(finds_the_leader(&[names(1), nobody(), names(1), names(1), nobody()], 4) <= 10);
     assert!(finds_the_leader(&[nobody(), names(0), names(0), names(0), nobody()], 4) <= 10);
-    // One names a node without a known endpoint, and the endpoints that are not identified are dead.
+    // One node redirects to a node without a known endpoint, and the endpoints that are not identified are dead.
     assert!(finds_the_leader(&[names(9), nobody(), None, None, nobody()], 1) <= 3);
     assert!(finds_the_leader(&[names(2), names(2), None, names(2), nobody()], 4) <= 10);
 }
@@ -89,7 +89,7 @@ fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
     assert_eq!(rig.script.matches("<- write").count(), 2, "{}", rig.script);
 }
 
-/// Most elections are short, so frequent retries succeed early. In a long one they would overload the cluster.
+/// Most elections are short, so frequent retries succeed early. During a long election they would overload the cluster.
 #[test]
 fn without_a_leader_attempts_back_off() {
     let mut rig = Harness::new(1);
@@ -228,7 +228,7 @@ fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     assert_eq!(rig.client.links.current(), EndpointId(3));
     rig.down(3).reach(1).value(1, 1);
     rig.script.clear();
-    // From now on its endpoint is known, and the ring skips the reported address.
+    // From now on n1's endpoint is known, and the ring skips the reported address.
     rig.read(2).refuse_read(1, 2, NOBODY_LEADS).reach(0).wake();
     rig.refuse_read(0, 2, NOBODY_LEADS).reach(1);
     rig.check(expect![[r#"
@@ -344,9 +344,9 @@ fn failing_connections_are_given_up_and_attempts_back_off() {
 fn attempt_timeout_grows_for_a_slow_node() {
     let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
     rig.submit(1, Access::Read, Span::secs(10)).up(0);
-    // Its answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
+    // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
     let mut tries = Vec::new();
-    // The next deadline is the inquiry, after half of the time.
+    // The next deadline is the inquiry, after half of the timeout.
     let timeout = |rig: &Harness| rig.client.deadline().unwrap().since(rig.now).times(2);
     while rig.client.outstanding() > 0 {
         let sent = rig.now;
@@ -357,7 +357,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
             rig.now = sent + Span::millis(700);
             rig.value(0, 1);
         } else {
-            // The timeout, then the waits before connecting and before the attempt.
+            // Wait for the timeout, then for the backoffs before connecting and before the next attempt.
             while rig.script.matches(": p1\n").count() == tries.len() {
                 rig.wake();
                 if rig.script.ends_with("  connect e0\n") {

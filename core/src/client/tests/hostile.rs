@@ -1,7 +1,7 @@
 //! A randomised test against a hostile cluster: it breaks connections, loses and delays requests, changes leaders, and
-//! drops sessions. A member of another cluster may answer at its endpoints. It keeps only the guarantees of a
-//! connection: nothing arrives twice on it. In the end, the executed requests are compared with the outcomes that the
-//! client reported.
+//! drops sessions. A member of another cluster may answer at its endpoints. Its only guarantee is that no message
+//! arrives twice on a connection. In the end, the executed requests are compared with the outcomes that the client
+//! reported.
 
 use super::*;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -51,9 +51,9 @@ struct World {
     told: usize,
     /// Number of connections that led to another cluster.
     foreign: u64,
-    /// Accepted by a leader, and to be executed.
+    /// Requests that a leader has accepted but not yet executed.
     log: Vec<Pending>,
-    /// Sent on connections that have broken, and still in transit to a node.
+    /// Requests that were sent on connections that have since broken, and are still in transit to a node.
     stray: Vec<Pending>,
     sessions: BTreeMap<SessionId, Replicated>,
     executed: BTreeMap<Bytes, u64>,
@@ -64,7 +64,7 @@ struct World {
 }
 
 impl World {
-    /// Every other client knows only one member. The first one it asks reports all or some of the others.
+    /// With odd seeds, the client is given only one member. The first member it asks reports all or some of the others.
     fn new(seed: u64) -> Self {
         let told = if seed.is_multiple_of(2) { NODES } else { 1 };
         let options = ClientOptions {
@@ -121,7 +121,7 @@ impl World {
 
     /// True once in `n` times while the cluster is hostile, and never afterwards.
     fn chance(&mut self, n: u64) -> bool {
-        below(&mut self.rng, n) == 0 && self.now < HOSTILE_UNTIL
+        random_below(&mut self.rng, n) == 0 && self.now < HOSTILE_UNTIL
     }
 
     fn step(&mut self, input: ClientInput) {
@@ -157,13 +157,13 @@ impl World {
     /// Submits operations: many with short deadlines while the cluster is hostile, and fewer with long ones afterwards.
     fn submit(&mut self) {
         let calm = self.now >= HOSTILE_UNTIL;
-        if self.now > HOSTILE_UNTIL + Span::millis(700) || below(&mut self.rng, if calm { 12 } else { 3 }) > 0 {
+        if self.now > HOSTILE_UNTIL + Span::millis(700) || random_below(&mut self.rng, if calm { 12 } else { 3 }) > 0 {
             return;
         }
         let number = self.submitted.len() as u64;
-        let access = if below(&mut self.rng, 4) == 0 { Access::Read } else { Access::Write };
+        let access = if random_below(&mut self.rng, 4) == 0 { Access::Read } else { Access::Write };
         let payload = Bytes::copy_from_slice(&number.to_le_bytes());
-        let patience = if calm { 200 } else { 5 + below(&mut self.rng, 300) };
+        let patience = if calm { 200 } else { 5 + random_below(&mut self.rng, 300) };
         let deadline = self.now + Span::millis(patience);
         self.submitted.push((access, payload.clone(), deadline));
         self.step(ClientInput::Submit {
@@ -182,8 +182,8 @@ impl World {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
             } else if !self.chance(10) {
                 self.lives += 1;
-                // Until the client has a cluster, only one of several endpoints may lead elsewhere. With a single
-                // endpoint any cluster is right.
+                // Until the client has a cluster, only one of several endpoints may lead to a foreign cluster. With a
+                // single endpoint any cluster is right.
                 let may_be_foreign = endpoint == 0 && self.told > 1 || self.client.cluster().is_some();
                 let foreign = may_be_foreign && self.chance(6);
                 self.foreign += u64::from(foreign);
@@ -200,13 +200,13 @@ impl World {
         let Some(connection) = self.connections.remove(&endpoint) else { return };
         for request in connection.requests {
             if self.chance(2) {
-                let at = self.now + Span::millis(below(&mut self.rng, 400));
+                let at = self.now + Span::millis(random_below(&mut self.rng, 400));
                 self.stray.push(Pending { at, endpoint, incarnation: connection.incarnation, request });
             }
         }
     }
 
-    /// Moves the traffic of one connection.
+    /// Delivers the traffic of one connection.
     fn carry(&mut self, endpoint: usize) {
         if self.connections.contains_key(&endpoint) && self.chance(80) {
             self.cut(endpoint);
@@ -259,14 +259,14 @@ impl World {
             self.answer(endpoint, incarnation, ClientResponse::Members { tag, node, cluster: Some(cluster), members });
             return;
         }
-        let named = if self.chance(3) { below(&mut self.rng, NODES as u64) as usize } else { self.leader };
+        let named = if self.chance(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
         let leader = (!self.chance(4)).then_some(NodeId(named as u8));
         let refusal = if self.chance(40) {
             Some(Refusal::NotReady)
         } else if self.places[endpoint] != self.leader {
             Some(Refusal::NotLeader { leader })
         } else if self.chance(20) {
-            Some(Refusal::Overloaded { retry_after: Span::millis(below(&mut self.rng, 3) * 20) })
+            Some(Refusal::Overloaded { retry_after: Span::millis(random_below(&mut self.rng, 3) * 20) })
         } else if self.chance(40) {
             Some(Refusal::Invalid("for the sake of it".into()))
         } else {
@@ -275,21 +275,21 @@ impl World {
         if let Some(refusal) = refusal {
             self.answer(endpoint, incarnation, ClientResponse::Refused { request: request.key(), refusal });
         } else if !self.chance(30) {
-            let delay = if self.now < HOSTILE_UNTIL { below(&mut self.rng, 40) } else { 2 };
+            let delay = if self.now < HOSTILE_UNTIL { random_below(&mut self.rng, 40) } else { 2 };
             self.log.push(Pending { at: self.now + Span::millis(delay), endpoint, incarnation, request });
         }
     }
 
     /// Elects another node. Requests that the old leader accepted may still be executed, whatever it answered.
     fn depose(&mut self) {
-        self.leader = below(&mut self.rng, NODES as u64) as usize;
+        self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {
             if self.chance(2) {
                 let (request, refusal) = (pending.request.key(), Refusal::Deposed { leader: None });
                 self.answer(pending.endpoint, pending.incarnation, ClientResponse::Refused { request, refusal });
             }
             if self.chance(2) {
-                pending.at = pending.at + Span::millis(below(&mut self.rng, 100));
+                pending.at = pending.at + Span::millis(random_below(&mut self.rng, 100));
                 self.log.push(pending);
             }
         }

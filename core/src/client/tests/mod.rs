@@ -48,14 +48,14 @@ impl Harness {
         Self::with(endpoints, options())
     }
 
-    /// Its first endpoint is e0, and the client knows its cluster.
+    /// A client that starts at e0 and knows its cluster.
     fn with(endpoints: usize, options: ClientOptions) -> Self {
         let mut rig = Self::undecided(addresses(endpoints), options);
         rig.client.join(OURS.id);
         rig
     }
 
-    /// Its first endpoint is e0, and the client does not know its cluster yet.
+    /// A client that starts at e0 and does not know its cluster yet.
     fn undecided(addresses: Vec<String>, options: ClientOptions) -> Self {
         let starts_at_0 = |seed: &u64| {
             let client = Client::new(addresses.clone(), options.clone(), *seed, Time::ZERO);
@@ -125,8 +125,8 @@ impl Harness {
         self.step(&format!("e{endpoint} is up"), ClientInput::Connected { endpoint: EndpointId(endpoint) })
     }
 
-    /// A connection is up, and the member has identified itself. It has the endpoint's number. The script shows the
-    /// usual greeting as one line.
+    /// A connection is up, and the member has identified itself. The member's id equals the endpoint's number. The
+    /// script shows the usual greeting as one line.
     fn up(&mut self, endpoint: usize) -> &mut Self {
         self.up_as(endpoint, endpoint as u8)
     }
@@ -273,7 +273,7 @@ impl Harness {
         self.step("wake", ClientInput::Wake)
     }
 
-    /// Advances time until the client does something other than an inquiry. The script leaves those out.
+    /// Advances time until the client does something other than an inquiry. The script omits inquiries.
     fn wake(&mut self) -> &mut Self {
         loop {
             let before = self.script.len();

@@ -7,7 +7,7 @@ use expect_test::expect;
 fn h15_a_write_refused_everywhere_is_not_done() {
     let mut rig = Harness::new(1);
     rig.in_session();
-    // The deadline comes while it waits for its third attempt.
+    // The deadline comes while the write waits for its third attempt.
     rig.refuse_write(0, 1, NOBODY_LEADS).wake().refuse_write(0, 1, Refusal::NotReady).pass(Span::secs(10));
     rig.check(expect![[r#"
         > e0 says refused: no leader is known

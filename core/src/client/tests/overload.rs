@@ -104,7 +104,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
             other => panic!("{other:?}"),
         }
     }
-    // First attempts, the full bucket, and two tokens a second.
+    // The total consists of the first attempts, one full token bucket, and two tokens a second.
     assert!((64 + 60..=64 + 16 + 81).contains(&writes), "{writes} writes");
     assert_eq!(keep_alives, 4);
     assert!(!rig.script.contains("GaveUpSession"));

@@ -1,4 +1,4 @@
-//! Tests of sessions: opening, the window and its mark, expiry, keep-alive, closing.
+//! Tests of sessions: opening, the limit on writes in flight and the `acked` mark, expiry, keep-alive, closing.
 
 use super::*;
 use expect_test::expect;
@@ -188,7 +188,7 @@ fn an_idle_session_is_kept_alive() {
 fn a_write_replaces_a_keep_alive() {
     let mut rig = Harness::new(1);
     rig.in_session().written(0, 1, 1);
-    // Due by now, but the write comes first. A session opened late is due at once.
+    // A keep-alive is due by now, but the write comes first. A session opened late needs a keep-alive at once.
     rig.now = Time::ZERO + Span::millis(9_900);
     rig.down(0)
         .write(1)

@@ -123,7 +123,7 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
     assert_eq!(Harness::open(harness.disk, &options).recovered.entries, []);
 }
 
-/// If these numbers change, the format has changed: that needs a new version.
+/// If these numbers change, the format has changed: increase `FORMAT_VERSION`.
 #[test]
 fn the_format_is_that_of_version_8() {
     let options = options(8, 4096);

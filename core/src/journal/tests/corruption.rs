@@ -14,7 +14,7 @@ use super::{
     *,
 };
 
-/// An incarnation on a disk behind a page cache, up to its end or to a crash.
+/// One incarnation on a disk behind a page cache. It runs until it finishes or crashes.
 struct Run {
     journal: Journal,
     recovered: Recovered,
@@ -59,7 +59,7 @@ impl Run {
     }
 }
 
-/// The records of a segment, as far as their chain leads.
+/// The records of a segment, found by following each record's length to the next header.
 fn chain(disk: &Disk, file: FileId, records: u32) -> Vec<Header> {
     let content = &disk.files[&file];
     let mut at = data_offset(records);
@@ -82,7 +82,7 @@ fn written(acts: &[Act]) -> Vec<(Index, Batch)> {
     batches.collect()
 }
 
-/// Crashes at every point of `acts`, opens, and fails the power as soon as that incarnation may send messages. Then
+/// Crashes at every point of `acts`, reopens, and cuts the power as soon as the new incarnation may send messages. Then
 /// each record in turn is corrupted, with its slot intact or blank.
 fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usize) {
     let written = written(acts);

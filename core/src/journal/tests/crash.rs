@@ -31,8 +31,8 @@ struct Atom {
 pub(super) struct Grain {
     /// Number of atoms into which a record, slot or block is torn.
     pub(super) parts: usize,
-    /// Number of atoms of one operation that are lost or kept independently. The others are lost or kept with the last
-    /// of them.
+    /// Number of an operation's first atoms that are lost or kept independently. The remaining atoms share the fate of
+    /// the last independent one.
     pub(super) free: usize,
 }
 
@@ -70,7 +70,7 @@ impl Cached {
         self.stranded.retain(|atom| !atom.is_covered_by(action));
     }
 
-    /// All contents that a crash may leave while `pending` operations are in progress.
+    /// All disk states that a crash may leave while `pending` operations are in progress.
     pub(super) fn crashes(&self, pending: &VecDeque<Output>, grain: Grain) -> Vec<Cached> {
         let mut states = Vec::new();
         for created in 0..3 {
@@ -118,7 +118,8 @@ impl Cached {
         states
     }
 
-    /// A new file: absent, or with half of its header, or complete but not reported.
+    /// Simulates an interrupted file creation: the file is absent, has part of its header, or is complete but not
+    /// reported.
     fn create_partly(&mut self, file: FileId, size: u64, head: &Bytes, how_far: usize) {
         let (size, head) = match how_far {
             0 => return,
@@ -130,7 +131,7 @@ impl Cached {
         self.durable.perform(&DiskAction::Create { file, size, head });
     }
 
-    /// A reused file: under its old name, or under the new one with half of its header.
+    /// Simulates an interrupted reuse: the file has its old name, or has the new name and part of its header.
     fn reuse_partly(&mut self, file: FileId, old: FileId, head: &Bytes, how_far: usize) {
         let head = match how_far {
             0 => return,
@@ -179,7 +180,7 @@ fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
     atoms
 }
 
-/// All subsets of the first `free` of `count` atoms. The rest are included with the last of those.
+/// All subsets of the first `free` of `count` atoms. The remaining atoms are included whenever the last free atom is.
 fn subsets(count: usize, free: usize) -> Vec<Vec<bool>> {
     let free = free.min(count);
     let subset = |bits: usize| (0..count).map(|place| bits >> place.min(free.saturating_sub(1)) & 1 == 1).collect();
@@ -200,7 +201,7 @@ pub(super) enum Act {
     Snapshot(Index),
 }
 
-/// Time between loop iterations: the slots of two rounds are written with the third.
+/// The time between loop iterations, chosen so that the slots of two rounds are written with the third.
 pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
     Span(options.seal_busy().0.div_ceil(2))
 }
@@ -217,14 +218,14 @@ pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
 /// What the incarnations so far have done, and what recovery must return.
 #[derive(Clone)]
 struct History {
-    /// In the order in which they were appended.
+    /// All records, in the order in which they were appended.
     records: Vec<Record>,
     /// Number of acknowledged records.
     vouched: usize,
     promised: View,
     wanted: View,
     incarnation: u64,
-    /// The index at which a snapshot was started, and the one of the last valid snapshot.
+    /// The index at which a snapshot was started, and the index of the last valid snapshot.
     drafted: Index,
     based: Index,
 }
@@ -383,14 +384,14 @@ impl Explorer {
     }
 }
 
-/// Number of recovered records of the history, without those added by this incarnation.
+/// Number of records in the history that were recovered, not counting those added by this incarnation.
 fn recovered_length(recovered: &Recovered, history: &History) -> usize {
     let length =
         (history.vouched..=history.records.len()).find(|length| matches(recovered, &history.records[..*length]));
     length.expect("checked when it opened")
 }
 
-/// Commit index records at the end are not acknowledged.
+/// Number of records that get acknowledged: all except trailing commit index records.
 fn urgent(records: &[Record]) -> usize {
     records.iter().rposition(|record| !matches!(record, Record::CommitIndex { .. })).map_or(0, |last| last + 1)
 }
@@ -462,7 +463,7 @@ fn sealing_eagerly_survives_the_same_crashes() {
     assert!(opened > 5000, "{opened}");
 }
 
-/// Two snapshots over segments of four records. Records are written while a snapshot is.
+/// Two snapshots over segments of four records. Records are written while a snapshot is being written.
 #[test]
 fn snapshot_and_log_survive_a_crash_at_every_operation() {
     let mut work = rolling_work(1);

@@ -1,6 +1,6 @@
 //! Damage to a closed log, from single bits to whole files. The journal must open and never return a record that was
-//! not written. Every lost record must be reported as unknown or covered by a loss. A second opening must find the
-//! same.
+//! not written. Every lost record must be reported as unknown or covered by a loss. A second opening must recover the
+//! same state.
 
 use super::*;
 

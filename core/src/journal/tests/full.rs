@@ -1,4 +1,4 @@
-//! Tests with a full disk: files that nothing relies on yet are given up, and created again later.
+//! Tests with a full disk: files that nothing relies on yet are abandoned, and created again later.
 
 use super::*;
 use crate::{
@@ -19,7 +19,7 @@ impl Harness {
         })
     }
 
-    /// Starts snapshot 1 and gives it up at once, so that its file is first created and then removed.
+    /// Starts snapshot 1 and abandons it at once, so that its file is first created and then removed.
     fn draft_and_abandon(&mut self) {
         self.draft_snapshot(1);
         let mut out = Vec::new();

@@ -117,7 +117,7 @@ fn open(disk: &mut Disk, options: &JournalOptions) -> Result<(Journal, Recovered
     Journal::open(NODE, configuration().genesis_hash(), options.clone(), disk)
 }
 
-/// A journal, its disk, and the operations between them.
+/// A journal, its disk, and the pending disk operations.
 #[derive(Clone)]
 struct Harness {
     journal: Journal,
@@ -162,7 +162,7 @@ impl Harness {
         true
     }
 
-    /// Flushes and performs operations until nothing is left to do, except after the idle time.
+    /// Flushes and performs operations until only work that waits for the idle time is left.
     fn settle(&mut self) {
         loop {
             while self.step() {}
@@ -191,7 +191,8 @@ impl Harness {
         self.journal.append(record);
     }
 
-    /// Appends these records, each in its own round, so far apart that it writes the slots of the one before.
+    /// Appends these records, each in its own round. The rounds are far enough apart that each writes the slots of the
+    /// previous one.
     fn rounds(&mut self, records: impl IntoIterator<Item = Record>) {
         for record in records {
             self.now = self.now + self.journal.options.seal_busy();
@@ -215,7 +216,7 @@ impl Harness {
         self.settle();
     }
 
-    /// The same directory after a clean shutdown.
+    /// Reopens the same directory after a clean shutdown.
     fn reopen(self, options: &JournalOptions) -> Harness {
         Harness { written: self.written, ..Harness::running(self.disk, options) }
     }

@@ -82,7 +82,7 @@ fn identity_needs_two_matching_slots() {
     }
 }
 
-/// The slot of an unfinished update must not be completed by a later update with the same counter.
+/// A slot left by an unfinished update must not form a pair with a slot of a later update that has the same counter.
 #[test]
 fn a_leftover_of_an_interrupted_update_is_never_paired() {
     let (before, writes, options) = update();

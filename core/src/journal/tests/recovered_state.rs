@@ -38,7 +38,7 @@ fn committed(index: u64, batch: Batch) -> Record {
     Record::Committed { index: Index(index), batch }
 }
 
-/// Batches by the number that [`accepted`] gave them.
+/// Identifies a batch by the number that [`accepted`] gave it.
 fn name(batch: &Batch) -> u64 {
     batch.stamp().map_or(0, |stamp| stamp.time.0)
 }

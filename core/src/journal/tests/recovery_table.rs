@@ -24,13 +24,13 @@ enum Slot {
 
 const RECORDS: u32 = 32;
 
-/// Bytes of each record here.
+/// Size in bytes of each record in these tests.
 fn record() -> u64 {
     footprint(batch(1001, 8).bytes().len() as u64)
 }
 
-/// Writes three rounds of one record each, and damages the second. If `later`, the third one remains, which proves that
-/// the second was durable. Otherwise it is removed.
+/// Writes three rounds of one record each, and damages the second. If `later`, the third round remains, which proves
+/// that the second was durable. Otherwise the third round is removed.
 fn damaged(body: Body, slot: Slot, later: bool) -> Recovered {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::running(Disk::formatted(), &options);

@@ -123,7 +123,7 @@ fn waiting_for_a_new_segment_counts_from_when_it_is_needed() {
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds((1..=4).map(|index| accepted(1, index)));
     harness.idle();
-    // It is larger than the segment created in advance, so another one is created.
+    // This record is larger than the segment created in advance, so another one is created.
     harness.append(Record::Accepted { view: view(1), index: Index(5), batch: batch(1, 40_000) });
     harness.now = Time(1_000_000_000);
     harness.flush();
@@ -148,7 +148,7 @@ fn tracker_withholds_records_until_identity_is_durable() {
         log.push(facts.iter().filter(|fact| matches!(fact, Fact::Accepted { .. })).count());
         harness.step();
     }
-    // Create, copies, first half of the identity, second half.
+    // The four operations: create the segment, write the copies, and write each half of the identity.
     assert_eq!(log, [0, 0, 0, 1]);
     harness.append(accepted(2, 1));
     harness.flush();

@@ -1,8 +1,9 @@
 //! An index of intervals of keys: finds the watches that a change affects.
 //!
-//! It is an implicit interval tree. The intervals are sorted by their first key, and the middle of each part is the
-//! root of that part. Each root knows the farthest end of its part, so a search skips all parts that end before the
-//! key. New intervals wait in a short unsorted list, because each rebuild takes time in proportion to the whole index.
+//! It is an implicit interval tree. The intervals are sorted by their first key, and the middle of each slice is the
+//! root of that slice's subtree. Each root knows the farthest end in its subtree, so a search skips all subtrees that
+//! end before the key. New intervals wait in a short unsorted list, because each rebuild takes time in proportion to
+//! the whole index.
 
 use crate::service::KeyRange;
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -11,11 +12,11 @@ use alloc::{collections::BTreeSet, vec::Vec};
 #[derive(Clone, Debug)]
 struct Interval<W> {
     keys: KeyRange,
-    /// It may be empty until the next rebuild.
+    /// The set may be empty until the next rebuild.
     watchers: BTreeSet<W>,
-    /// This interval is the root of a part. The position of the interval in that part with the farthest end.
+    /// The position of the interval with the farthest end in the subtree whose root is this interval.
     farthest: usize,
-    /// The last search that found it.
+    /// The number of the last search that found this interval.
     found_in: u64,
 }
 
@@ -32,7 +33,7 @@ impl<W: Copy> Interval<W> {
     }
 }
 
-/// - `sorted` is in the order of the intervals, without equal ones.
+/// - `sorted` is ordered by interval and has no duplicates.
 /// - `recent` has no interval that `sorted` has.
 #[derive(Clone, Debug)]
 pub(super) struct KeyIndex<W> {
@@ -60,7 +61,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
             interval.watchers.insert(watcher);
         } else {
             self.recent.push(Interval { keys, watchers: [watcher].into(), farthest: 0, found_in: 0 });
-            // With a list of up to the square root of the index, both searching it and rebuilding stay cheap.
+            // While `recent` is no longer than the square root of the index size, both searching it and rebuilding stay
+            // cheap.
             if self.recent.len() > 8 && self.recent.len().pow(2) > self.sorted.len() {
                 self.rebuild();
             }
@@ -99,7 +101,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
         self.measure(0, self.sorted.len());
     }
 
-    /// Finds the farthest end of a part, and of all parts within it.
+    /// Finds the farthest end in the subtree `begin..end`, and in every subtree within it.
     fn measure(&mut self, begin: usize, end: usize) -> Option<usize> {
         if begin == end {
             return None;
@@ -124,7 +126,7 @@ pub(super) struct Search<'i, W> {
 }
 
 impl<W: Ord + Copy> Search<'_, W> {
-    /// Passes each watcher to `visit` whose interval has this key and none of the earlier ones.
+    /// Calls `visit` for each watcher whose interval contains this key and no earlier key of this search.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         self.find_in(0, self.index.sorted.len(), key, visit);
         let search = self.index.searches;

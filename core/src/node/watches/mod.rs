@@ -5,16 +5,17 @@
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
 //!   keys, and a watch that it affects falls behind at the revision of that change.
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, in turn with
-//!   other watches, while the client has given credit and takes data.
+//!   other watches, while the client has credit left and its send buffer is not full.
 //!
 //! # Guarantees
-//! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
-//!   one before has ended. `next` never passes a revision that is sent in part.
+//! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the one
+//!   before has ended. `next` never passes a revision that is only partly sent.
 //! - *No gaps*: a watch is synced only if the last read reached the end of the history. Each later change is looked up
 //!   in the index before the next read. If the history no longer has all changes to look up, all watches fall behind.
 //! - *Accurate progress*: `next` is sent together with, or after, all events before it.
 //! - *No silent stall*: a watch is refused if its events are compacted, or if its member has not followed the log for
-//!   an election timeout. Its client then continues at another member. A stale watch stays.
+//!   an election timeout. Its client then continues at another member. A stale watch is kept even if its member does
+//!   not follow the log.
 
 mod index;
 
@@ -35,19 +36,19 @@ use alloc::{
 use bytes::Bytes;
 use index::KeyIndex;
 
-/// Bytes that all watches of a node may take, approximately. Further ones are refused.
+/// The approximate memory limit for all watches of a node, in bytes. Further watches are refused.
 const BYTES_MAX: usize = 256 << 20;
 /// Bytes that a watch takes besides its request.
 const WATCH_BYTES: usize = 400;
-/// Maximum bytes of events in one response, exceeded by the events of one revision at most.
+/// Maximum bytes of events in one response. The events of the last revision may exceed the limit.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Bytes of events that fit into a frame, beside its head and header. A watch that needs more is refused.
 const EVENTS_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// Maximum bytes of events in one step.
 const BYTES_PER_STEP: usize = 1 << 20;
-/// Bytes that each watch counts for in a step, even without events.
+/// Each watch that is served is charged this many bytes of [`BYTES_PER_STEP`], even if it has no events.
 const SERVED_MIN: usize = 128;
-/// Bytes that a watch counts for in a step if it stays behind, because it has read many changes.
+/// A watch that is still behind after being served is charged this many more bytes, because it has read many changes.
 const LONG_READ: usize = BYTES_PER_STEP / 8;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
@@ -69,11 +70,11 @@ pub(super) struct Watches {
     bytes: usize,
     /// When the node stopped following the log.
     lost_since: Option<Time>,
-    /// The last batch executed when [`Watches::progresses`] was called.
+    /// The applied index at the last call of [`Watches::progresses`].
     applied: Index,
     /// The oldest revision that can be read.
     oldest: Revision,
-    /// When to check for due progress notifications, if `seen` or `oldest` has changed since.
+    /// When to check for due progress notifications, if `seen` or `oldest` has changed since the last check.
     progress_at: Time,
     /// `seen` and `oldest` at the last check.
     progress_seen: (Revision, Revision),
@@ -151,7 +152,8 @@ impl Watches {
         if self.watches.contains_key(&id) {
             return Err(Refusal::Invalid("this connection has a watch with the same tag".to_string()));
         }
-        // A copy, because a watch may last for long and must not keep the whole receive buffer alive.
+        // The request is copied, because a watch may last for a long time and must not keep the whole receive buffer
+        // alive.
         let request = Bytes::copy_from_slice(request);
         let watch = Watch {
             caller,
@@ -324,9 +326,9 @@ impl Watches {
         core::mem::replace(&mut self.applied, applied) < applied
     }
 
-    /// Ends all but the stale watches if this node has not followed the log for an election timeout: it has no leader,
-    /// or cannot get the batches that it lacks. Sends progress notifications to clients that could otherwise miss
-    /// events after a reconnect.
+    /// Ends all watches except stale ones if this node has not followed the log for an election timeout: it has no
+    /// leader, or cannot get the batches that it lacks. Sends progress notifications to clients that could otherwise
+    /// miss events after a reconnect.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,

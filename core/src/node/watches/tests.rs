@@ -11,7 +11,7 @@ use rand_chacha::{
 /// A change: its revision, key and value.
 type Change = (Revision, Vec<u8>, Vec<u8>);
 
-/// A service that consists of its history. A watch is two bytes: its first key, and the end of its keys.
+/// A service whose only state is its history. A watch is two bytes: its first key, and the end of its keys.
 struct Changes {
     history: Vec<Change>,
     revision: Revision,
@@ -62,7 +62,7 @@ impl Service for Changes {
         from.revision.max(self.revision.next()).into()
     }
 
-    // Watches use none of the rest.
+    // Watches use none of the remaining methods.
     fn apply(&mut self, _: &Applied, _: &[u8], _: &mut Vec<u8>) {}
     fn abridge(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
@@ -147,7 +147,7 @@ impl World {
         self.clients.insert(id, Client { keys: (first, last), next: from, is_slow });
     }
 
-    /// The events that a client misses, in the revisions before `next`.
+    /// The events before revision `next` that a client has not received.
     fn missing(&self, client: &Client, next: Revision) -> Vec<Change> {
         let (first, last) = &client.keys;
         let wanted =

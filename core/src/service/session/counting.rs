@@ -1,13 +1,14 @@
 //! Decides which timestamps of leaders advance log time.
 //!
-//! A leader starts from the log time that it found after executing everything up to some index, `since`, and adds its
-//! own elapsed time. It does not know stamps that another leader issued after that index. Two leaders may have started
-//! from the same log time, one of them long ago and without followers. If the log then contains batches of both, the
-//! stamp of one would age a session registered by the other for time in which that session did not exist (H17).
+//! A leader computes its stamps as the log time after executing some index, `since`, plus the time elapsed on its own
+//! clock. It does not know stamps that another leader issued after that index. Two leaders may have started from the
+//! same log time, one of them long ago and without followers. If the log then contains batches of both, one leader's
+//! stamp would age a session registered under the other leader by time that passed before the session existed (H17).
 //!
-//! So a stamp counts only if every batch between `since` and it is of the same leader. Log time stands still in a
-//! recovered range with such a mixture, and continues with the next leader. Batches that a leader proposes and executes
-//! while it leads always count. So the log time between two batches has really passed between their proposals.
+//! So a stamp counts only if every batch between `since` and the stamp's own batch comes from the same leader. In a
+//! recovered range that mixes batches of several leaders, log time stands still; it continues with the next leader.
+//! Batches that a leader proposes and executes while it leads always count. So the difference in log time between two
+//! batches never exceeds the time that passed between their proposals.
 
 use crate::{
     batch::Stamp,
@@ -15,12 +16,12 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Decides whether a stamp advances log time, from the last batch with a stamp.
+/// Decides whether a stamp advances log time, by remembering the last batch that had a stamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StampFilter {
     view: View,
     index: Index,
-    /// Whether its stamp counted.
+    /// Whether that batch's stamp counted.
     counts: bool,
 }
 

@@ -12,27 +12,27 @@
 //!                                ^
 //!                                mark: the highest `acked` received; it never decreases
 //! ```
-//! A client decides itself what it acknowledges. If it acknowledges requests that have not arrived, it gives them up:
-//! copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do nothing more and
-//! only expires.
+//! A client decides itself what it acknowledges. If it acknowledges requests that have not arrived, it abandons them:
+//! copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do nothing more
+//! except expire.
 //!
 //! **Log time** advances only by the stamps of client batches, and never goes back; [`StampFilter`] decides which
 //! stamps count. A session expires after `ttl` of log time without a request. It expires at the start of the first
 //! batch that moves log time that far, so a request of the session in that same batch is too late. Replicas that have
 //! applied the same batches therefore have the same sessions.
 //!
-//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused, and does not replace the
-//! session that was silent for longest: its client may be waiting for an answer, and a flood of new sessions must not
-//! make outcomes unknown for all others. Abandoned sessions expire after `ttl`. Kept replies of up to
+//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. It does not evict the
+//! session that has been silent longest, because that session's client may be waiting for an answer, and a flood of new
+//! sessions must not make outcomes unknown for all others. Abandoned sessions expire after `ttl`. Kept replies of up to
 //! [`BRIEF_MAX`](super::BRIEF_MAX) bytes are stored in their slot; longer ones share [`CACHED_REPLY_BYTES_MAX`]. The
-//! replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`], exceeded by one reply.
+//! replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`] bytes, plus one reply.
 //!
-//! **Brief replies.** Beyond [`CACHED_REPLY_BYTES_MAX`], a long reply is delivered, but only its revision and its brief
-//! form ([`Service::abridge`]) are kept. The rule: *every copy of a request gets the revision of the one execution, and
-//! either its reply or the brief form of it.* So a client that repeats a request learns that it is done, and never gets
-//! a wrong result. The brief form is made when the request is executed, from the reply alone. A form made later, or
-//! from the current state, could differ between replicas, and from the first answer. The free space is part of the
-//! replicated state, so all replicas abridge the same replies.
+//! **Brief replies.** Once [`CACHED_REPLY_BYTES_MAX`] is used up, a long reply is still delivered, but only its
+//! revision and its brief form ([`Service::abridge`]) are kept. The rule: *every copy of a request gets the revision of
+//! the one execution, and either its reply or the brief form of it.* So a client that repeats a request learns that it
+//! is done, and never gets a wrong result. The brief form is made when the request is executed, from the reply alone. A
+//! form made later, or from the current state, could differ between replicas, and from the first answer. The free space
+//! is part of the replicated state, so all replicas abridge the same replies.
 
 mod counting;
 mod replies;
@@ -60,7 +60,7 @@ use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
 
 /// Once the replies of one batch have this many bytes, its remaining requests are refused without execution. Otherwise
-/// a batch of reads of large values would need a thousand times its own size.
+/// a batch of reads of large values could need a thousand times its own size in memory.
 pub const BATCH_REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// The result of a command, for its client.
@@ -78,9 +78,9 @@ pub enum CommandResult {
     Reply {
         /// The revision of its change, or the current revision if it changed nothing.
         revision: Revision,
-        /// The service's reply, or its brief form if this is a repetition.
+        /// The service's reply, or its brief form if this is a duplicate request.
         payload: Bytes,
-        /// Whether this copy of the command was executed, and not an earlier one.
+        /// Whether this copy of the command was executed, rather than an earlier copy.
         first: bool,
     },
     /// The client has already acknowledged this request.
@@ -89,7 +89,8 @@ pub enum CommandResult {
     Expired,
     /// The sequence number is more than [`IN_FLIGHT_MAX`] above the last acknowledged one. Nothing was executed.
     OutOfWindow,
-    /// A limit of the replicated state is reached: sessions, or replies of one batch. Nothing was executed.
+    /// A limit of the replicated state is reached: the number of sessions, or the total size of one batch's replies.
+    /// Nothing was executed.
     Overloaded,
 }
 
@@ -134,7 +135,7 @@ enum SnapshotStage {
     Sessions,
     /// The next part is a reply of this session, after the given sequence number.
     Replies(CapturedSession, Sequence),
-    /// The next part is one of the service.
+    /// The next part comes from the service.
     Service,
 }
 
@@ -179,13 +180,14 @@ impl<S: Service> Machine<S> {
         }
     }
 
-    /// Takes the replicated settings for the next batches.
+    /// Applies the replicated settings to the next batches.
     pub(crate) fn configure(&mut self, configuration: &Configuration) {
         self.sessions.set_ttl(configuration.session_ttl());
         self.service.configure(configuration);
     }
 
-    /// Adds the batch that was applied last to `history`, and takes the settings of an epoch that begins after it.
+    /// Adds the batch that was applied last to `history`. If a new epoch begins after that batch, applies the epoch's
+    /// settings.
     #[inline]
     pub(crate) fn follow(&mut self, history: &mut ConfigurationHistory, batch: &Batch) {
         history.observe(self.applied, batch);
@@ -276,7 +278,7 @@ impl<S: Service> Machine<S> {
         answer.unwrap_or(CommandResult::Expired)
     }
 
-    /// Whether no later copy of a write can be executed, because it was executed or its client has given it up.
+    /// Whether no later copy of a write can be executed, because it was executed or its client has abandoned it.
     pub fn has_executed(&self, session: SessionId, sequence: Sequence) -> bool {
         let lookup = self.sessions.replies(session).map(|replies| replies.look_up(sequence));
         matches!(lookup, Some(Lookup::Cached(_) | Lookup::Stale))
@@ -302,7 +304,7 @@ impl<S: Service> Machine<S> {
         self.log_time
     }
 
-    /// Decides whether the next stamps count.
+    /// The filter that decides which later stamps advance log time.
     pub fn counting(&self) -> StampFilter {
         self.counting
     }
@@ -329,7 +331,7 @@ impl<S: Service> Machine<S> {
         self.sessions.len()
     }
 
-    /// The earliest log time at which a session or anything of the service may expire; `None` if nothing can. The
+    /// The earliest log time at which a session or anything in the service may expire; `None` if nothing can. The
     /// leader proposes ticks until log time reaches it.
     pub fn next_expiry(&self) -> Option<Time> {
         Time::earlier(self.sessions.next_expiry(), self.service.next_expiry())
@@ -412,7 +414,8 @@ impl<S: Service> Machine<S> {
         Self { applied, log_time, counting, ..Self::new(self.service.blank(), self.sessions.ttl()) }
     }
 
-    /// The state with which a new cluster waits for its start. All sessions have ended.
+    /// Converts the state of a backup into the initial state of a new cluster, which then waits for its start entry.
+    /// All sessions are ended.
     pub fn prepare_restore(mut self, leases: RestoredLeases) -> Self {
         self.snapshot_end();
         let sessions = match self.origin {
@@ -420,7 +423,7 @@ impl<S: Service> Machine<S> {
             origin => origin.session_index(self.applied).0,
         };
         let origin = Origin::Waiting { highest: self.service.prepare_restore(leases).max(sessions) };
-        // Views start again, so no earlier one may decide which stamps count.
+        // View numbers restart in the new cluster, so an old view must not decide which stamps count.
         let (applied, log_time, counting) = (Index(self.applied.0 + RESTORE_GAP), self.log_time, StampFilter::ZERO);
         Self { applied, log_time, counting, origin, ..Self::new(self.service, self.sessions.ttl()) }
     }
@@ -486,16 +489,16 @@ fn combine(service: u64, sessions: u64, log_time: Time, revision: Revision) -> u
     hash_words([service, sessions, log_time.0, revision.0])
 }
 
-/// The replies of one batch, in a buffer that its answers share, so that a request needs no allocation of its own.
-/// Answers are dropped once they are sent. Sessions keep copies, because a slice would keep the replies of the whole
-/// batch in memory.
+/// The replies of one batch, in one buffer that the batch's answers share, so that a request needs no allocation of its
+/// own. Answers are dropped once they are sent. Sessions keep copies, because a slice would keep the replies of the
+/// whole batch in memory.
 struct BatchReplies {
     bytes: Vec<u8>,
-    /// Position in the batch, start and end in `bytes`.
+    /// For each reply: its position in the batch, and its start and end in `bytes`.
     spans: Vec<(u32, usize, usize)>,
 }
 
-/// Buffer space reserved for each reply. Most replies are about that short.
+/// Bytes reserved for each reply. Most replies are about this size.
 const REPLY_BYTES_ESTIMATE: usize = 16;
 
 impl BatchReplies {
@@ -522,8 +525,8 @@ impl BatchReplies {
         CommandResult::Reply { revision: kept.revision(), payload, first: false }
     }
 
-    /// Gives each answer its slice of the buffer. The last answer gets the rest, so that a single reply shares no
-    /// buffer.
+    /// Gives each answer its slice of the buffer. The last answer takes the buffer itself, so that a batch with a
+    /// single reply needs no shared buffer.
     fn distribute(mut self, answers: &mut [CommandResult]) {
         let mut rest = Bytes::from(self.bytes);
         let last = self.spans.pop();

@@ -21,8 +21,8 @@ pub const CACHED_REPLY_BYTES_MAX: usize = 64 << 20;
 /// The open sessions.
 ///
 /// - `due` has one entry for each session, at or before its expiry. Requests are far more frequent than expiries, so an
-///   entry moves only when its time has come.
-/// - `sum` is the sum of the sessions' hashes, `kept_bytes` that of their long replies in bytes.
+///   entry moves only when its time is reached.
+/// - `sum` is the sum of the sessions' hashes, and `kept_bytes` is the total size of their long replies in bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sessions {
     ttl: Span,
@@ -79,7 +79,8 @@ impl Sessions {
         Self { ttl, open: BTreeMap::new(), due: BTreeSet::new(), sum: 0, kept_bytes: 0, capture: None }
     }
 
-    /// The times in `due` are lower bounds, so they stay valid as long as the lifetime grows.
+    /// Sets the session lifetime. The times in `due` are lower bounds, so they stay valid as long as the lifetime only
+    /// grows.
     pub fn set_ttl(&mut self, ttl: Span) {
         assert!(ttl >= self.ttl || self.open.is_empty(), "the lifetime of open sessions only grows");
         self.ttl = ttl;
@@ -116,7 +117,7 @@ impl Sessions {
         if self.open.len() >= SESSIONS_MAX {
             return false;
         }
-        self.keep(id);
+        self.save_for_snapshot(id);
         let due = now + self.ttl;
         let mut session = Session { replies: Replies::new(), active: now, due, hash: 0 };
         session.rehash(id);
@@ -128,7 +129,7 @@ impl Sessions {
     }
 
     pub fn close(&mut self, id: SessionId) {
-        self.keep(id);
+        self.save_for_snapshot(id);
         if let Some(session) = self.open.remove(&id) {
             self.sum = self.sum.wrapping_sub(session.hash);
             self.kept_bytes -= session.replies.shared_bytes();
@@ -141,9 +142,9 @@ impl Sessions {
         self.with(id, now, |_, _| ()).is_some()
     }
 
-    /// Keeps a session alive, and passes its replies to `work`, with the number of bytes that may still be kept.
+    /// Keeps a session alive, and passes its replies to `work`, with the number of bytes still free for long replies.
     pub fn with<T>(&mut self, id: SessionId, now: Time, work: impl FnOnce(&mut Replies, usize) -> T) -> Option<T> {
-        self.keep(id);
+        self.save_for_snapshot(id);
         let session = self.open.get_mut(&id)?;
         let (hash_before, bytes_before) = (session.hash, session.replies.shared_bytes());
         session.active = now;
@@ -206,7 +207,7 @@ impl Sessions {
         true
     }
 
-    /// Restores a reply of the session restored last. Returns false if the session cannot have it.
+    /// Restores a reply of the session restored last. Returns false if the reply is invalid for that session.
     pub fn restore_reply(&mut self, sequence: Sequence, revision: Revision, reply: &[u8]) -> bool {
         let room = CACHED_REPLY_BYTES_MAX - self.kept_bytes;
         let Some((id, active)) = self.open.last_key_value().map(|(id, session)| (*id, session.active)) else {
@@ -217,7 +218,7 @@ impl Sessions {
     }
 
     /// Saves a session for the snapshot in progress, before it changes.
-    fn keep(&mut self, id: SessionId) {
+    fn save_for_snapshot(&mut self, id: SessionId) {
         if let Some(capture) = &mut self.capture {
             capture.keep(&id, || self.open.get(&id).cloned());
         }

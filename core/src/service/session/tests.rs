@@ -1,4 +1,5 @@
-//! Tests of exactly-once execution: repetitions, the mark, expiry by log time, and limits, with whole batches.
+//! Tests of exactly-once execution: duplicates, the acknowledged mark, expiry by log time, and limits, with whole
+//! batches.
 
 use super::*;
 use crate::{
@@ -150,13 +151,13 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
         (0, 0, CommandResult::Stale),
         (3, 1, reply(2, true)),
         (1, 0, CommandResult::Stale),
-        // Acknowledging 2, which never arrived, gives it up.
+        // Acknowledging 2, which never arrived, abandons that request.
         (4, 2, reply(3, true)),
         (2, 0, CommandResult::Stale),
         (3, 0, reply(2, false)),
         (66, 0, reply(4, true)),
         (67, 0, CommandResult::OutOfWindow),
-        // Even so the mark moves to 5, and the replies below it are dropped.
+        // Although the request is refused, the mark moves to 5, and the replies below it are dropped.
         (70, 5, CommandResult::OutOfWindow),
         (4, 0, CommandResult::Stale),
         (69, 0, reply(5, true)),
@@ -334,7 +335,7 @@ fn no_batch_is_applied_twice() {
     }
 }
 
-/// A batch of random commands: mostly valid requests, with repetitions, late copies and nonsense.
+/// A batch of random commands: mostly valid requests, with duplicates, late copies and nonsense.
 fn any_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -> Batch {
     if rng.next_u32().is_multiple_of(16) {
         return Batch::noop();
@@ -413,7 +414,8 @@ fn f20_no_two_sessions_have_one_id_and_none_has_the_replies_of_another() {
     let mut log = Log::new(1);
     let first = log.request(0, 1, 0);
     assert_eq!(log.one(first), reply(1, true));
-    // A client that returns, alone and with others in the same batch; and after all of them have expired.
+    // A returning client registers alone, then with others in the same batch, and again after all sessions have
+    // expired.
     log.register(0);
     log.apply(0, &[Command::Register, Command::Register]).iter().for_each(|answer| match answer {
         CommandResult::Registered { session, .. } => log.sessions.push(*session),

@@ -25,7 +25,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 /// The name of this format, in the first line.
 pub const FORMAT: &str = "ios-backup-2";
-/// The longest first line, with its line break.
+/// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The length of the part before the checksum is a multiple of this.
 const BLOCK: u64 = 512;
@@ -86,14 +86,14 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Also returns the first bytes.
+    /// Starts a backup. Returns the encoder and the first bytes of the file.
     pub fn begin(head: &Head) -> (Self, Vec<u8>) {
         let (line, mut checksum) = (head.line().into_bytes(), Checksum::default());
         checksum.add(&line);
         (Self { filter: BackupFilter::default(), checksum }, line)
     }
 
-    /// Returns the next bytes. There may be none.
+    /// Encodes the next block of the snapshot. Returns the next bytes of the file, which may be empty.
     pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.filter.take(block).inspect(|bytes| self.checksum.add(bytes))
     }

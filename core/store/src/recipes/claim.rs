@@ -43,7 +43,7 @@ pub enum End {
 
 /// A single-use claim: after [`Report::Ended`], create a new one.
 ///
-/// A claim that loses its lease while it waits gets another lease, and queues again at the end.
+/// A claim that loses its lease while it waits gets another lease, and rejoins the queue at the back.
 #[derive(Clone, Debug)]
 pub struct Claim {
     lease: LeaseKeeper,
@@ -159,7 +159,7 @@ impl Claim {
 impl Recipe for Claim {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
         let context = &mut StepContext { now, out };
-        // The application has stopped at that time, so a late answer must not revive the claim.
+        // The application stops at `until`, so a later answer must not revive the claim.
         if self.holding().is_some_and(|holding| holding.until <= now) {
             self.end(context, End::Lost);
         }

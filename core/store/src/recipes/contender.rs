@@ -38,8 +38,8 @@ pub enum ContenderState {
     Released,
 }
 
-/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key. That should wait for the outcome of a
-/// pending write, which could otherwise create the key afterwards.
+/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key. Before releasing, the caller should
+/// wait for the outcome of a pending write, which could otherwise create the key afterwards.
 #[derive(Clone, Debug)]
 pub struct Contender {
     waiter: Waiter,

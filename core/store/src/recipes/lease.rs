@@ -3,7 +3,7 @@
 //! The client chooses the id. So when the outcome of the grant is unknown, a refresh of that id tells whether the lease
 //! exists. Each id is granted only once: if the lease does not exist, the next grant has another id. So an id always
 //! means the same lease, and a refresh that finds it proves that the lease and its keys have not ended in between. A
-//! grant that is executed after it was given up leaves a lease without keys, which expires.
+//! grant that is executed after the client has abandoned it leaves a lease without keys, which expires.
 
 use super::requests::{Answer, Requests, StepContext, unexpected};
 use crate::{ExecutionError, List, Operation, codec::encode_list};
@@ -67,7 +67,7 @@ impl LeaseKeeper {
         self.stage == LeaseStage::Finished
     }
 
-    /// When [`LeaseKeeper::send_due`] has something to do, unless it waits for an outcome.
+    /// When [`LeaseKeeper::send_due`] next has work to do. `None` while a request is pending, and once finished.
     pub fn deadline(&self) -> Option<Time> {
         self.requests.ready_at().filter(|_| !self.is_finished())
     }

@@ -45,7 +45,7 @@ use crate::Operation;
 /// A state machine over the store's requests.
 pub trait Recipe {
     /// Processes one input and appends the actions to perform to `out`. `now` must be read before the actions are
-    /// performed: a lease counts from there.
+    /// performed: a lease is measured from that time.
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>);
 
     /// The latest time at which to feed [`RecipeInput::Wake`].
@@ -63,7 +63,8 @@ pub enum RecipeInput {
     WatchEnded { watch: WatchId },
     /// The time named by [`Recipe::deadline`] has come.
     Wake,
-    /// Replace the value of a leader's key. While the claim is not held, this changes the value with which it begins.
+    /// Replace the value of a leader's key. While the claim is not held, this changes the value that it starts with
+    /// once it is acquired.
     Proclaim { value: Bytes },
     /// End the recipe and clean up. Allowed at any time.
     Release,
@@ -80,8 +81,8 @@ pub enum RecipeOutput {
         payload: Bytes,
         deadline: Time,
     },
-    /// Report changes from this revision on. `payload` is an encoded [`crate::Watch`]. A recipe has at
-    /// most one watch at a time, and uses each number once.
+    /// Report changes from this revision on. `payload` is an encoded [`crate::Watch`]. A recipe has at most one watch
+    /// at a time, and uses each watch id once.
     Watch {
         watch: WatchId,
         payload: Bytes,

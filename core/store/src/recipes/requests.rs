@@ -1,4 +1,4 @@
-//! The requests and the watch of a recipe: one at a time, with outcomes sorted by their meaning to recipes.
+//! The requests and the watch of a recipe: one at a time. Outcomes are classified by what they mean to a recipe.
 
 use super::{RecipeOutput, Report};
 use crate::{Brief, ExecutionError, Reply, Watch};
@@ -35,19 +35,19 @@ impl StepContext<'_> {
 #[derive(Clone, Debug)]
 pub(super) struct Requests {
     last: OperationId,
-    /// When the latest request was sent, while it has no outcome.
+    /// When the pending request was sent. `None` if no request is pending.
     pending: Option<Time>,
     /// Nothing is sent before this time.
     next: Time,
 }
 
 impl Requests {
-    /// A recipe with two sequences gives them different parities, so that their numbers differ.
+    /// A recipe with two sequences uses odd request ids for one and even ids for the other, so they never collide.
     pub fn new(parity: u64) -> Self {
         Self { last: OperationId(parity), pending: None, next: Time::ZERO }
     }
 
-    /// When the next request may be sent, unless that depends on an outcome.
+    /// When the next request may be sent. `None` while a request is pending.
     pub fn ready_at(&self) -> Option<Time> {
         self.pending.is_none().then_some(self.next)
     }
@@ -79,7 +79,7 @@ impl Requests {
         context.out.push(RecipeOutput::Submit { request: self.last, execution_mode, payload, deadline });
     }
 
-    /// Ends the pending request if this is its number. Returns when it was sent, and the answer.
+    /// Completes the pending request if `request` is its id. Returns the time at which it was sent, and the answer.
     pub fn complete<'a>(
         &mut self,
         context: &mut StepContext,
@@ -128,7 +128,7 @@ impl Watcher {
         self.is_open && watch == self.last
     }
 
-    /// The cluster has ended a watch. Returns whether it was open.
+    /// Records that the cluster has ended `watch`. Returns whether that watch was open.
     pub fn ended(&mut self, watch: WatchId) -> bool {
         let was_open = self.is_open(watch);
         self.is_open &= !was_open;
@@ -167,7 +167,7 @@ impl<'a> Answer<'a> {
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
                 Answer::Fatal(why.to_string())
             }
-            // An endpoint of another cluster may be the only one that answers during an outage.
+            // Retried even after an answer from another cluster: in an outage, only such an endpoint may be answering.
             Outcome::NotDone { why } => Answer::Failed { unknown: false, why: why.to_string() },
             Outcome::Unknown { why } => Answer::Failed { unknown: true, why: why.to_string() },
         }

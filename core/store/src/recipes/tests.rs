@@ -98,7 +98,7 @@ impl Harness {
         self.input(client, "gets an answer", RecipeInput::Outcome { request, outcome })
     }
 
-    /// The first request of a client is executed, but its answer is lost. The retry gets the brief form of it.
+    /// The first request of a client is executed, but its answer is lost. The retry gets the brief form of the reply.
     fn answer_briefly(&mut self, client: usize) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         let (reply, mut brief) = (self.execute(&payload), Vec::new());

@@ -3,14 +3,15 @@
 //! Each participant puts a key `NAME/<its lease in hexadecimal>` with its lease. The keys with the lowest create
 //! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
 //!
-//! With N permits and N above 1, the key ends in `-of-N`. A participant never holds a permit behind a key with another
-//! number. It fails if the oldest key has another number, and otherwise waits until the conflicting participant leaves.
+//! With N permits and N above 1, the key ends in `-of-N`. A participant never holds a permit behind a key with a
+//! different N. It fails if the oldest key has a different N, and otherwise waits until the conflicting participant
+//! leaves.
 //!
-//! With N permits, a participant waits until one of the N keys next ahead of it is deleted. While all of them exist, it
-//! cannot be its turn. So a release wakes at most N others, and for a lock that is the next in the queue. A deletion
-//! does not prove that it is this participant's turn: the other one may only have given up, and this one's own key may
-//! have ended too. So each time the queue is read again, linearizably. Once the lock is held, only its own key is
-//! watched, for its deletion.
+//! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
+//! exist, the participant cannot hold a permit. So a release wakes at most N others, and for a lock only the next in
+//! the queue. A deletion does not prove that it is this participant's turn: the other participant may just have stopped
+//! waiting, and this participant's key may have been deleted too. So after each deletion the queue is read again,
+//! linearizably. Once the lock is held, only its own key is watched, for its deletion.
 
 use super::{
     Report,
@@ -33,7 +34,7 @@ use iosdb_core::{
     message::Refusal,
 };
 
-/// Maximum number of permits of a semaphore. Each read of the queue returns as many keys.
+/// Maximum number of permits of a semaphore. Each read of the queue returns about one key per permit.
 pub const PERMITS_MAX: u32 = 1000;
 /// How many keys of the queue are read to find the oldest one, after participants have disagreed about the permits.
 const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
@@ -45,7 +46,7 @@ const PERMITS_SEPARATOR: &str = "-of-";
 pub struct Target {
     /// The participants' keys start with this and a slash.
     pub name: Bytes,
-    /// The value of the claim's key. A leader announces itself by it.
+    /// The value of the claim's key. A leader uses it to announce itself.
     pub value: Bytes,
     /// The number of claims that may be held at a time, from 1 to [`PERMITS_MAX`].
     pub permits: u32,
@@ -69,7 +70,7 @@ impl Target {
         [&self.name[..], format!("/{lease}{permits}").as_bytes()].concat()
     }
 
-    /// The number of permits in a participant's key, if that is not this target's. Other keys have none.
+    /// The number of permits encoded in `key`, if it differs from this target's. `None` for keys of non-participants.
     fn other_permits(&self, key: &[u8]) -> Option<u32> {
         let rest = str::from_utf8(key.get(self.name.len() + 1..)?).ok()?;
         let (lease, permits) = rest.split_once(PERMITS_SEPARATOR).unwrap_or((rest, "1"));
@@ -123,7 +124,7 @@ pub(super) struct Waiter {
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
     watched: Vec<Bytes>,
-    /// A key ahead had another number of permits.
+    /// A key ahead had a different number of permits.
     has_permit_conflict: bool,
     /// An attempt to put the key may have taken effect.
     has_unknown_entry: bool,
@@ -191,7 +192,7 @@ impl Waiter {
         Self { is_etcd_compatible: true, ..Self::new(target) }
     }
 
-    /// The own key, whether or not its turn has come.
+    /// This participant's key, whether or not it holds a permit.
     pub fn own_key(&self) -> Option<&Fence> {
         self.own.as_ref().map(|own| &own.fence)
     }
@@ -201,12 +202,12 @@ impl Waiter {
         self.own.is_some() || self.has_unknown_entry
     }
 
-    /// Whether it has nothing to read or write.
+    /// Whether the participant has no request to send.
     pub fn is_idle(&self) -> bool {
         self.task().is_none()
     }
 
-    /// Replaces the value of the key, as soon as its turn has come.
+    /// Sets a new value for the key. It is written once the participant holds a permit (at once in etcd mode).
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
         if let Some(own) = &mut self.own {
@@ -214,7 +215,7 @@ impl Waiter {
         }
     }
 
-    /// The own key, if its turn has come.
+    /// This participant's key, if it holds a permit.
     pub fn fence(&self) -> Option<&Fence> {
         self.own.as_ref().filter(|own| own.is_holder).map(|own| &own.fence)
     }
@@ -240,12 +241,12 @@ impl Waiter {
         }
     }
 
-    /// When [`Waiter::send_due`] has something to send, unless it waits for an outcome.
+    /// When [`Waiter::send_due`] next has a request to send. `None` if there is none, or while a request is pending.
     pub fn deadline(&self) -> Option<Time> {
         self.task().and_then(|_| self.requests.ready_at())
     }
 
-    /// Forgets the own key. It has ended, or ends with its lease.
+    /// Forgets this participant's key, which is already deleted or will be deleted with its lease.
     pub fn leave(&mut self, context: &mut StepContext) {
         self.own = None;
         self.watched.clear();
@@ -253,7 +254,7 @@ impl Waiter {
         self.watcher.close(context);
     }
 
-    /// The claim has another lease, or none. The key of the earlier one has ended.
+    /// Updates the claim's lease. If the lease changes, the key that was attached to the old lease is gone.
     pub fn set_lease(&mut self, context: &mut StepContext, lease: Option<LeaseId>) {
         if lease != self.lease {
             self.leave(context);
@@ -346,14 +347,14 @@ impl Waiter {
                 });
             }
             // An earlier attempt has taken effect, or the key is not this claim's any more.
-            (_, [crate::OperationReply::Found(found)], _) => self.read_own(context, found, &value),
+            (_, [crate::OperationReply::Found(found)], _) => self.process_own_key(context, found, &value),
             _ => return Err(WaitError::Fatal(unexpected())),
         }
         Ok(())
     }
 
-    /// Processes the own key, which was read because it was not written. `value` is the one to write.
-    fn read_own(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
+    /// Processes this participant's key, which the transaction read instead of writing. `value` is the intended value.
+    fn process_own_key(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
         let (Some(own), Some(found)) = (&mut self.own, &found) else { return self.own = found };
         if own.fence != found.fence {
@@ -394,7 +395,8 @@ impl Waiter {
         }
     }
 
-    /// Processes the newest keys of the queue up to the own one, in descending order, as they were at `revision`.
+    /// Processes the newest keys of the queue up to this participant's key, in descending order, as they were at
+    /// `revision`.
     fn read_queue(
         &mut self,
         context: &mut StepContext,
@@ -446,7 +448,7 @@ impl Waiter {
         self.watched = keys;
     }
 
-    /// Keys were deleted.
+    /// Processes the deletion events of a watch.
     pub fn deleted(&mut self, watch: WatchId, events: &[u8]) {
         // Events that cannot be decoded count too: the queue is read again, which is always safe.
         let is_relevant =

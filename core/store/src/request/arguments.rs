@@ -8,7 +8,7 @@ use iosdb_core::{LeaseId, Revision};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keys<'a> {
     One(&'a [u8]),
-    /// From the first key on and before the second one.
+    /// The half-open interval from the first key (inclusive) to the second (exclusive).
     Between(&'a [u8], &'a [u8]),
     /// This key and all after it.
     From(&'a [u8]),
@@ -157,7 +157,7 @@ impl<'a> Range<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Put<'a> {
     pub key: &'a [u8],
-    /// `None` keeps the current value, and fails without one.
+    /// `None` keeps the current value, and fails if the key does not exist.
     pub value: Option<&'a [u8]>,
     pub lease: Attach,
     /// Return the entry as it was before.
@@ -193,7 +193,7 @@ mod put_flags {
     pub const ALL: u8 = 15;
 }
 
-/// The flags whose condition holds.
+/// Combines the flags whose condition is true into one byte.
 pub(super) fn flags<const N: usize>(conditions: [(u8, bool); N]) -> u8 {
     conditions.iter().filter(|(_, holds)| *holds).fold(0, |flags, (flag, _)| flags | flag)
 }

@@ -38,7 +38,7 @@ pub enum BadRequest {
     TooDeep,
     /// This operation must be the only one of its request.
     NotAlone(&'static str),
-    /// The revision is to be raised above [`RAISED_MAX`].
+    /// The request would raise the revision above [`RAISED_MAX`].
     TooHigh,
 }
 
@@ -70,7 +70,7 @@ pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
 }
 
 /// Splits a request before each operation that writes a key again, because the store refuses to write a key twice in
-/// one request. Returns the parts in their order. Each takes effect as a whole, but not all of them together.
+/// one request. Returns the parts in their order. Each part is atomic, but the sequence of parts is not.
 pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
@@ -161,7 +161,7 @@ fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize
     Ok(count)
 }
 
-/// An operation anywhere in a valid list that must be alone.
+/// Finds an operation, at any depth of a valid list, that must be the only one in its request.
 fn find_exclusive<'a>(operations: List<'a, Operation<'a>>) -> Option<Operation<'a>> {
     operations.items().find_map(|operation| match operation {
         Operation::If { then, otherwise, .. } => find_exclusive(then).or_else(|| find_exclusive(otherwise)),

@@ -42,12 +42,13 @@ pub enum Operation<'a> {
         /// Return the deleted entries.
         previous: bool,
     },
-    /// Adds to a value that is a decimal number of 64 bits with a sign. An absent key counts as 0.
+    /// Adds to a value that is a signed 64-bit decimal number. An absent key counts as 0.
     Increment {
         key: &'a [u8],
         by: i64,
     },
-    /// Creates a unique key: the prefix, the revision in 16 hexadecimal digits, and the number of the operation in 4.
+    /// Creates a unique key: the prefix, the revision in 16 hexadecimal digits, and the operation's position in the
+    /// request in 4 digits.
     PutSequential {
         prefix: &'a [u8],
         value: &'a [u8],
@@ -93,7 +94,7 @@ pub enum Operation<'a> {
     /// Lets the operations after it change a key that this request has changed already. Each change is an event. Etcd
     /// accepts some transactions that put and delete the same key.
     AllowRewrites,
-    /// Raises or clears an alarm. The revision stays.
+    /// Raises or clears an alarm. The revision does not change.
     Alarm {
         alarm: Alarm,
         is_active: bool,
@@ -166,7 +167,8 @@ impl<'a> Operation<'a> {
     }
 
     /// The key that the operation writes or creates. The quota, alarms and size limits identify a write by this method
-    /// and by [`Operation::value`]. There is no wildcard, so that the author of a new operation has to decide.
+    /// and by [`Operation::value`]. The `match` has no wildcard arm, so that the author of a new operation has to
+    /// decide.
     #[inline]
     pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
         use Operation::{

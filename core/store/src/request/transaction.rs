@@ -14,7 +14,7 @@ pub struct Compare<'a> {
     pub target: Target<'a>,
 }
 
-/// How the key's own field relates to the given one.
+/// How the key's stored field must compare with the given value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Relation {
     Equal,
@@ -103,7 +103,7 @@ impl Transaction {
         self
     }
 
-    /// Adds an operation for the other case.
+    /// Adds an operation that runs if any condition fails.
     pub fn otherwise(mut self, operation: Operation<'_>) -> Self {
         operation.encode(&mut self.otherwise);
         self

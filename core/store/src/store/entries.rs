@@ -14,10 +14,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Slots in one allocation, so that growing never moves more than this many entries.
 const CHUNK_SIZE: usize = 1 << 10;
-/// Hints in one bucket: half a cache line. There are at most half as many keys for each bucket, so that few buckets are
+/// Hints in one bucket: half a cache line. On average a bucket serves at most half that many keys, so few buckets are
 /// full of other keys' hints.
 const BUCKET_SIZE: usize = 4;
-/// The initial number of buckets. For fewer keys the map is as fast.
+/// The initial number of buckets. With fewer keys, the map alone is just as fast.
 const BUCKETS_MIN: usize = 16;
 /// Maximum number of buckets. With more keys than they can hold, the hints cover the keys that are written often.
 const BUCKETS_MAX: usize = 1 << 19;
@@ -29,15 +29,15 @@ pub(super) struct Entries {
     order: BTreeMap<Key, u32>,
     /// The slots, without gaps: when an entry is removed, the last one moves into its slot.
     slots: Vec<Vec<(Key, Entry)>>,
-    /// The buckets: none, or a power of two. The low bits of a key's hash select its bucket, which keeps the hints
-    /// added last.
+    /// The buckets. Their number is zero or a power of two. The low bits of a key's hash select its bucket, which keeps
+    /// the most recent hints.
     hints: Vec<[Hint; BUCKET_SIZE]>,
 }
 
 /// The slot in which a key was last found.
 #[derive(Clone, Copy, Debug, Default)]
 struct Hint {
-    /// Another part of the key's hash, so that few slots are visited in vain.
+    /// The high bits of the key's hash. They rule out most other keys without reading the slot.
     tag: u32,
     slot: u32,
 }
@@ -67,9 +67,9 @@ impl Entries {
         Some((key, entry))
     }
 
-    /// Prefetches the memory that changes of these keys will access. Each change would wait for several accesses one
-    /// after the other; here the accesses of all keys overlap. The results are not used, and `black_box` keeps the
-    /// compiler from removing the reads. `more` reads what a change of an entry accesses elsewhere.
+    /// Prefetches the memory that changes of these keys will access. Otherwise each change would wait for several cache
+    /// misses in sequence; here the accesses of all keys overlap. The results are not used, and `black_box` keeps the
+    /// compiler from removing the reads. `more` prefetches other memory that a change of the entry will access.
     pub fn anticipate<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, more: impl Fn(&Entry) -> u32) {
         let mut hashes = [0; ANTICIPATED_MAX];
         let count = hashes.iter_mut().zip(keys).map(|(hash, key)| *hash = xxh3_64(key)).count();

@@ -18,7 +18,7 @@ use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::Applied};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Before each batch, expired leases are revoked until this many keys are deleted. The last lease may exceed the limit.
-/// The others are left to later batches, which bounds the latency of a batch.
+/// The remaining leases are left to later batches, which bounds the latency of a batch.
 const EXPIRED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.
@@ -217,7 +217,7 @@ impl Store {
             if previous {
                 pushed = pairs.push(entry.pair(key.as_slice()));
             } else {
-                pairs.count_many(1);
+                pairs.add_to_count(1);
             }
             self.history.push(execution.revision, key, Some(entry), true);
             pushed?;
@@ -286,14 +286,14 @@ impl Store {
         Ok(())
     }
 
-    /// A new lease id, made of the position of its grant in the log, or counted in a restored cluster. Only a client
-    /// that chooses ids itself can have used it.
+    /// A new lease id, derived from the log position of its grant, or taken from a counter in a restored cluster. The
+    /// id can already be in use only if a client chose it explicitly.
     fn new_lease(&mut self, at: &Applied) -> LeaseId {
         if self.leases.counter > 0 {
             return self.leases.next_from_counter();
         }
         let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
-        // More than 65536 grants in one batch share their numbers with those of the next index.
+        // If a batch has more than 65536 grants, their ids run into the range of the next index.
         (first..).map(LeaseId).find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
     }
 

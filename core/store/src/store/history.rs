@@ -14,14 +14,14 @@ use core::ops::{Bound, Range};
 use iosdb_core::{Revision, service::hash_words};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Changes in one allocation, which is made at its final size.
+/// The number of changes per chunk. A chunk is allocated at its full size.
 const CHUNK_SIZE: u64 = 1 << 7;
 /// Maximum number of retained changes, so that the distance between two fits into 32 bits.
 const CHANGES_MAX: u64 = u32::MAX as u64;
 /// Bytes that each change counts for, besides its key and the replaced value. Close to its real size, and part of the
 /// replicated behaviour: it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
-/// Links to earlier changes skip this many changes of the same key at most.
+/// A `far` link skips at most this many changes of the same key.
 const STRIDE: u32 = 1 << 10;
 
 /// The position of a change, counted from the first change of the store.
@@ -43,7 +43,7 @@ pub(super) struct Change {
     pub key: Key,
     /// The entry that was replaced or deleted.
     pub before: Option<Entry>,
-    /// Whether the key does not exist after it.
+    /// Whether the change deletes the key.
     pub deletes: bool,
 }
 
@@ -85,7 +85,8 @@ struct Chunk {
 /// - `absent` has the keys that do not exist and have a retained change, with their latest one.
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// The changes from chunk `base` on, each at its position modulo [`CHUNK_SIZE`].
+    /// The chunks, starting with chunk number `base`. A change's index in its chunk is its position modulo
+    /// [`CHUNK_SIZE`].
     chunks: VecDeque<Chunk>,
     base: u64,
     first: u64,
@@ -128,7 +129,8 @@ impl Default for History {
 }
 
 impl History {
-    /// An empty history. Its first change gets this position, and nothing is known of revisions before `compacted`.
+    /// An empty history. Its first change gets the given position, and nothing is known of revisions before
+    /// `compacted`.
     pub fn new(Position(first): Position, compacted: Revision) -> Self {
         Self {
             chunks: VecDeque::new(),
@@ -216,12 +218,13 @@ impl History {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
 
-    /// The keys from `from` on that do not exist and have a retained change, with the latest one.
+    /// The keys from `from` on that do not exist and have a retained change, each with the position of its latest
+    /// change.
     pub fn absent<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
         self.absent.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
     }
 
-    /// The revision at which a key was deleted, if that is retained and the key does not exist.
+    /// The revision at which a key was deleted, if the key is still absent and the deletion is retained.
     pub fn deleted_at(&self, key: &Key) -> Option<Revision> {
         self.absent.get(key).and_then(|position| Some(self.get(*position)?.revision))
     }
@@ -262,7 +265,7 @@ impl History {
         true
     }
 
-    /// Links the previous change of a key to the one that is about to be added, and returns the links of the latter.
+    /// Links a key's previous change to the change about to be added, and returns the new change's links.
     fn link(&mut self, previous: Position) -> Links {
         if !(self.first..self.end).contains(&previous.0) {
             return Links::default();
@@ -312,7 +315,7 @@ impl History {
         }
     }
 
-    /// The state of its key after a retained change.
+    /// The state of the key after the given retained change.
     pub fn after(&self, position: Position, change: &Change) -> StateAfter<'_> {
         let next = self.links(position).next;
         match self.get(Position(position.0 + u64::from(next))).map(|next| &next.before) {

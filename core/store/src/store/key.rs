@@ -14,8 +14,8 @@ const HEAD: usize = 24;
 /// An immutable key, ordered by its bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Key {
-    /// The first bytes of the key, zeros, and its length, or [`HEAD`] if it does not fit. So heads have the order of
-    /// their keys, and a key comes after its own prefixes.
+    /// The first bytes of the key, zero padding, and the key's length (capped at [`HEAD`]). Heads therefore sort like
+    /// their keys, and a key sorts after its own prefixes.
     head: [u8; HEAD],
     /// The whole key if it does not fit, shared by all copies. `Arc<Box<..>>` takes one word here, `Arc<[u8]>` would
     /// take two.

@@ -1,7 +1,7 @@
 //! Leases: each is a time to live for the keys attached to it.
 //!
-//! All times are log time. So replicas agree on when a lease ends, an election consumes none of it, and a leader that
-//! was paused ends nothing when it comes back.
+//! All times are log time. So replicas agree on when a lease ends, an election uses up none of a lease's time, and a
+//! paused leader expires no leases when it resumes.
 
 use super::key::Key;
 use crate::{reply::DELETIONS_MAX, watch::deletion_bytes};
@@ -32,7 +32,7 @@ pub(super) struct Expiry {
 struct Lease {
     expiry: Expiry,
     keys: BTreeSet<Key>,
-    /// Bytes of events when it ends. Then all its keys are deleted at one revision.
+    /// The size of the watch events caused by the end of the lease, which deletes all its keys at one revision.
     deletion_bytes: usize,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Leases {
     leases: BTreeMap<LeaseId, Lease>,
     ends: BTreeSet<(Time, LeaseId)>,
     fingerprint: u64,
-    /// The next id in a restored cluster. In others it is 0, and ids are made of positions in the log.
+    /// The next lease id in a restored cluster. In other clusters it is 0, and ids are derived from log positions.
     pub counter: u64,
     capture: Option<Capture<LeaseId, Expiry>>,
 }
@@ -93,7 +93,8 @@ impl Leases {
         self.leases.get(&lease).into_iter().flat_map(|lease| &lease.keys)
     }
 
-    /// Whether this key may be attached to the lease, or is already. A watch gets the end of a lease in one message.
+    /// Whether this key may be attached to the lease, or already is. The deletions of all keys of a lease must fit into
+    /// one watch message.
     pub fn can_attach(&self, lease: LeaseId, key: &[u8]) -> bool {
         let Some(lease) = self.leases.get(&lease) else { return false };
         lease.deletion_bytes + deletion_bytes(key) <= DELETIONS_MAX || lease.keys.contains(&Key::new(key))
@@ -193,8 +194,8 @@ impl Leases {
         self.capture = None;
     }
 
-    /// Whether this lease may come next in a snapshot.
-    pub fn may_restore(&self, lease: LeaseId) -> bool {
+    /// Whether this lease id is valid as the next one in a snapshot: ids must be nonzero and ascending.
+    pub fn is_valid_next_id(&self, lease: LeaseId) -> bool {
         lease != LeaseId::NONE && self.leases.last_key_value().is_none_or(|(last, _)| *last < lease)
     }
 }

@@ -38,14 +38,14 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 /// Limits for client requests, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// A key, or a bound of an interval of keys.
+    /// The maximum length of a key, or of a bound of a key interval.
     pub key: usize,
-    /// A value. One over [`REPLY_MAX`](crate::REPLY_MAX) could be written but not read.
+    /// The maximum length of a value. A value over [`REPLY_MAX`](crate::REPLY_MAX) could be written but not read.
     pub value: usize,
-    /// An encoded request with all its operations.
+    /// The maximum length of an encoded request with all its operations.
     pub request: usize,
-    /// All keys, values and leases, with the memory that the store needs for each. Above this quota, requests that
-    /// add data are refused, except within a [reserve for locks](quota).
+    /// The quota for all keys, values and leases, including the store's memory overhead for each. Above this quota,
+    /// requests that add data are refused, except within a [reserve for locks](quota).
     pub state: u64,
 }
 
@@ -58,7 +58,7 @@ impl Default for Limits {
 
 /// Bytes that the store needs for an entry besides its key and value.
 const ENTRY_BYTES: u64 = 200;
-/// Bytes that it needs for a key's attachment to its lease.
+/// Bytes that the store needs to attach a key to its lease.
 const ATTACHED_BYTES: u64 = 50;
 /// Two kinds of alarms for each of 64 members.
 const ALARMS_MAX: usize = 128;
@@ -94,7 +94,7 @@ pub struct Store {
 struct Entry {
     value: Box<[u8]>,
     metadata: Metadata,
-    /// The change that wrote it.
+    /// The history position of the change that wrote this entry.
     change: Position,
     /// Hash of the key and the whole entry.
     hash: u64,

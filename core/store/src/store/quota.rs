@@ -7,9 +7,9 @@
 //! - new leases, and short keys with a lease, while all such leases and keys fit into the reserve. The reserve does
 //!   not depend on the rest of the state, because writes that were admitted together may exceed the quota by far.
 //!
-//! A request is judged by the state at its admission, and may do something else when it is executed. So the first two
-//! kinds are only admitted below a ceiling. Above it, both branches of a transaction count, and deletions do not offset
-//! puts.
+//! A request is judged by the state at admission, but the state may differ when it is executed. So the first two kinds
+//! are admitted only while the state is below a ceiling. Above the ceiling, both branches of a transaction count, and
+//! deletions do not offset puts.
 
 use super::{ENTRY_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
 use crate::{Attach, List, Operation, Put, reply::Writer};
@@ -22,9 +22,9 @@ const SLACK: u64 = 64;
 const RESERVED_ENTRY_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_MIN: u64 = 256 << 10;
-/// The ceiling is a quarter above the quota, and at least this many bytes: as many as a leader queues.
+/// The ceiling exceeds the quota by a quarter, but at least by this many bytes, which is what a leader can queue.
 const HEADROOM_MIN: u64 = 64 << 20;
-/// A deletion is credited with at most this many keys, which bounds the time of the check.
+/// At most this many keys of a deletion count as freed space. This bounds the time of the check.
 const DELETED_KEYS_MAX: usize = 128;
 
 /// What a request does to the size of the state, in bytes.
@@ -32,7 +32,7 @@ const DELETED_KEYS_MAX: usize = 128;
 struct Growth {
     added: u64,
     freed: u64,
-    /// New leases, and short keys with a lease.
+    /// Bytes of new leases, and of new short keys with a lease.
     reserved: u64,
 }
 
@@ -67,7 +67,7 @@ impl Store {
     ) {
         for operation in operations.items() {
             if !predicts && let Operation::Put(Put { key, lease: Attach::To(LeaseId::NONE), .. }) = operation {
-                // A key that leaves its lease makes room in the reserve, which could be filled again without end.
+                // Detaching a key from its lease counts as growth. Otherwise the reserve could be refilled endlessly.
                 growth.added += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
             }
             match operation {
@@ -111,7 +111,7 @@ impl Store {
 }
 
 impl Entry {
-    /// The part of its weight that counts against the reserve.
+    /// The part of this entry's weight that counts against the reserve.
     pub(super) fn reserved_weight(&self, key: &Key) -> u64 {
         let is_short = key.as_slice().len() + self.value.len() <= RESERVED_ENTRY_MAX;
         if self.metadata.lease != LeaseId::NONE && is_short { self.weight(key) } else { 0 }

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
 use iosdb_core::Revision;
 
-/// Maximum number of keys that one range visits. The reply then names the key at which to continue, so that others do
-/// not wait behind a long read.
+/// Maximum number of keys that one range visits. The reply then names the key at which to continue, so that other
+/// requests do not wait behind a long read.
 pub const VISITED_MAX: usize = 10_000;
 
 /// Whether a result may be paginated.
@@ -84,11 +84,11 @@ impl Store {
             writer.visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
-            if !compares(compare, &entry.metadata, Some(&entry.value)) {
+            if !meets_condition(compare, &entry.metadata, Some(&entry.value)) {
                 return Ok(false);
             }
         }
-        Ok(!is_empty || compares(compare, &Metadata::default(), None))
+        Ok(!is_empty || meets_condition(compare, &Metadata::default(), None))
     }
 
     fn range(
@@ -109,7 +109,7 @@ impl Store {
         }
         let mut found = writer.pairs(false);
         if range.part == Part::Count && range.keys == Keys::ALL && !range.is_filtered() && at >= self.revision {
-            found.count_many((self.len() as u64).min(u64::from(range.limit)));
+            found.add_to_count((self.len() as u64).min(u64::from(range.limit)));
             found.end(self.len() as u64 > u64::from(range.limit), b"");
             return Ok(());
         }
@@ -122,7 +122,7 @@ impl Store {
                 && match (entry, range.part) {
                     (None, _) => true,
                     (Some(_), Part::Count) => {
-                        found.count_many(1);
+                        found.add_to_count(1);
                         true
                     }
                     (Some(entry), part) => found.push(pair(key, entry, part)).is_ok(),
@@ -139,7 +139,7 @@ impl Store {
         Ok(())
     }
 
-    /// A range in another order than that of its keys. It cannot be paginated.
+    /// Reads a range that is sorted by something other than ascending keys. It cannot be paginated.
     fn sorted(&self, range: &Range<'_>, at: Revision, writer: &mut Writer<'_>) -> Result<(), ExecutionError> {
         let mut entries: Vec<(&Key, &Entry)> = Vec::new();
         for (key, entry) in self.entries_at(range.keys, at) {
@@ -152,7 +152,7 @@ impl Store {
         let mut found = writer.pairs(false);
         for (key, entry) in entries.iter().take(range.limit as usize) {
             if range.part == Part::Count {
-                found.count_many(1);
+                found.add_to_count(1);
             } else {
                 found.push(pair(key, entry, range.part))?;
             }
@@ -161,8 +161,8 @@ impl Store {
         Ok(())
     }
 
-    /// These keys in order, with their entries at a revision, which must not be compacted. A key that did not exist
-    /// then has none. Later revisions than the current one mean the current state.
+    /// Iterates over `keys` in order, with their entries at revision `at`, which must not be compacted. The entry is
+    /// `None` if the key did not exist then. A future revision reads the current state.
     pub(super) fn entries_at<'s>(
         &'s self,
         keys: Keys<'s>,
@@ -214,7 +214,7 @@ fn compare_by(by: By, (one_key, one): &(&Key, &Entry), (other_key, other): &(&Ke
 }
 
 /// Whether a key with these metadata and this value meets a condition.
-fn compares(compare: &Compare<'_>, metadata: &Metadata, value: Option<&[u8]>) -> bool {
+fn meets_condition(compare: &Compare<'_>, metadata: &Metadata, value: Option<&[u8]>) -> bool {
     let order = match compare.target {
         Target::Value(expected) => match value {
             Some(value) => value.cmp(expected),

@@ -13,9 +13,10 @@ impl Store {
         self.leases.from(LeaseId::NONE, self.log_time)
     }
 
-    /// Drops the history, the alarms, and expired or unwanted leases. Returns the highest revision or counted lease id.
+    /// Drops the history, the alarms, and expired or unwanted leases. Returns the larger of the revision and the lease
+    /// id counter.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
-        // A backup has no history, but its entries still name their changes. No new change may get such a position.
+        // A backup has no history, but its entries still hold history positions. New changes must not reuse them.
         let changes = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
         let end = changes.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
         let until = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
@@ -29,13 +30,13 @@ impl Store {
         self.revision.0.max(self.leases.counter)
     }
 
-    /// Continues revisions and lease ids at `first`. Each lease gets a new id and its whole time to live.
+    /// Continues revisions and lease ids at `first`. Each lease gets a new id and its full time to live.
     pub(super) fn continue_at(&mut self, first: u64) {
         self.revision = Revision(first);
         self.history.compact(self.revision);
         self.leases.counter = first;
         let old: Vec<LeaseId> = self.leases().collect();
-        // All ids are taken before the first lease ends, so none is that of an old lease.
+        // All new ids are allocated before any old lease is removed, so no new id equals an old one.
         let new: Vec<LeaseId> = old.iter().map(|_| self.leases.next_from_counter()).collect();
         for (old, lease) in old.into_iter().zip(new) {
             let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("it is not over");

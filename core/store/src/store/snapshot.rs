@@ -33,7 +33,7 @@ const LEASE: u8 = 1;
 const ENTRY: u8 = 2;
 const CHANGE: u8 = 3;
 
-/// Whether a part has the form of the store's first one.
+/// Whether a snapshot part has the form of the store's head, which is its first part.
 pub(crate) fn is_head(part: &[u8]) -> bool {
     let is_long_form = part.len().checked_sub(1 + 5 * 8).is_some_and(|alarms| alarms.is_multiple_of(8 + 1));
     part.first() == Some(&HEAD) && (part.len() == 1 + 4 * 8 || is_long_form)
@@ -47,10 +47,10 @@ pub(crate) fn is_change(part: &[u8]) -> bool {
 /// The progress of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotProgress {
-    /// The first part, until it is taken.
+    /// The first part, until it is written to the snapshot.
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
-    /// The changes that are not taken yet.
+    /// The changes that are not yet written to the snapshot.
     changes: Range<Position>,
     stage: SnapshotStage,
 }
@@ -123,7 +123,7 @@ impl Store {
         self.history.unpin();
     }
 
-    /// Restores one part. Returns `None` if no store can have written it.
+    /// Restores one part. Returns `None` if the part is invalid.
     pub(super) fn restore_part(&mut self, part: &[u8]) -> Option<()> {
         let mut part = Cursor::new(part);
         let count = |part: &mut Cursor<'_>| part.u64().filter(|count| *count <= SNAPSHOT_COUNTER_MAX);
@@ -143,7 +143,7 @@ impl Store {
             }
             LEASE => {
                 let (lease, ttl, end) = (LeaseId(part.u64()?), Span(part.u64()?), Time(count(&mut part)?));
-                if ttl > TTL_MAX || !self.leases.may_restore(lease) {
+                if ttl > TTL_MAX || !self.leases.is_valid_next_id(lease) {
                     return None;
                 }
                 self.leases.grant(lease, Expiry { ttl, end });

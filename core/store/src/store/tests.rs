@@ -347,7 +347,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
             .one(Operation::Compact { revision: Revision(6) })
             .starts_with("refused: that revision is in the future")
     );
-    // Above this, the next revision could not be counted, and every replica would stop.
+    // A higher revision could overflow the counter, which would stop every replica.
     let endless = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
     assert_eq!(check(&endless), Err(BadRequest::TooHigh));
     assert_eq!(show(&harness.raw(&endless)), "refused: the bytes are not a request of the store");
@@ -551,7 +551,7 @@ fn malformed_requests_are_rejected() {
         assert_eq!(encode(&[outer]).is_ok(), depth < DEPTH_MAX);
         nested = encode_list(&[outer]);
     }
-    // Bytes that have passed no check are refused when they are executed.
+    // Invalid bytes that bypassed validation are refused when they are executed.
     let mut harness = Harness::default();
     let half = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
     assert_eq!(show(&harness.raw(&half)), "refused: the bytes are not a request of the store");

@@ -1,4 +1,4 @@
-//! Single commands: their help, the operation for their words, and the text for its result.
+//! Single commands: their help text, how their words become an operation, and how the result is formatted.
 
 use super::InvalidCommand;
 use crate::{Attach, Found, Keys, List, Operation, OperationReply, Pair, Part, Put, Range, Transaction, codec::Codec};
@@ -65,7 +65,7 @@ pub(super) struct Word<'l> {
 const ALIASES: [(&[u8], &[u8]); 5] =
     [(b"set", b"put"), (b"del", b"delete"), (b"rm", b"delete"), (b"list", b"ls"), (b"compaction", b"compact")];
 
-/// The name by which a command is listed. The lookup is case-insensitive.
+/// Resolves a command name or alias to the name in [`VERBS`]. The lookup is case-insensitive.
 fn canonical(name: &[u8]) -> &[u8] {
     let names = VERBS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
     let mut all = names.map(|name| (name, name)).chain(ALIASES);
@@ -299,8 +299,8 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
     }
 }
 
-/// Whether this is the second branch of [`Transaction::compare_and_set`]. Its
-/// result is only whether the value was written.
+/// Whether `otherwise` is the else branch of [`Transaction::compare_and_set`]. The result of such a transaction shows
+/// only whether the value was written.
 fn is_compare_and_set(otherwise: List<'_, Operation<'_>>) -> bool {
     let is_key =
         |operation| matches!(operation, Some(Operation::Range(Range { keys: Keys::One(_), part: Part::Keys, .. })));

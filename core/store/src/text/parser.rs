@@ -20,15 +20,15 @@ use iosdb_core::Revision;
 const FIELDS: [&str; 5] = ["value", "version", "created", "modified", "lease"];
 const RELATIONS: [(&str, Relation); 4] =
     [("=", Relation::Equal), ("!=", Relation::NotEqual), ("<", Relation::Less), (">", Relation::Greater)];
-/// Longest part of an unexpected word in an error, in characters.
+/// The maximum number of characters of an unexpected word that an error quotes.
 const QUOTED_MAX: usize = 40;
 
 /// A line, and the part of it that is not parsed yet.
 pub(super) struct Parser<'l> {
     line: &'l str,
-    /// Begins with a word, never with a space.
+    /// The unparsed rest of the line. It never begins with a space.
     rest: &'l str,
-    /// The number of transactions around the next command.
+    /// The transaction nesting depth of the next command.
     depth: usize,
 }
 
@@ -68,7 +68,7 @@ impl<'l> Parser<'l> {
         self.rest = rest.trim_start_matches(' ');
     }
 
-    /// The position of the next word in the line, in characters from 1 on.
+    /// The position of the next word in the line, in characters, starting at 1.
     fn position(&self) -> usize {
         self.line[..self.line.len() - self.rest.len()].chars().count() + 1
     }
@@ -106,7 +106,7 @@ impl<'l> Parser<'l> {
         Ok(after)
     }
 
-    /// If a command ends here: what follows it. `last` is its last word.
+    /// Returns the terminator if the command ends here. `last` is the command's last word so far.
     fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<Terminator>, InvalidCommand> {
         if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
             self.go_to(rest);
@@ -133,7 +133,7 @@ impl<'l> Parser<'l> {
         Ok(None)
     }
 
-    /// Parses a transaction after its `if`, which is `at` this position.
+    /// Parses a transaction after its `if`. `at` is the position of the `if`.
     fn transaction(&mut self, at: usize, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         if self.depth == DEPTH_MAX {
             return Err(error_at(at, BadRequest::TooDeep.to_string()));
@@ -252,7 +252,7 @@ impl<'l> Parser<'l> {
     }
 }
 
-/// An error about a word at this position. The first word of a line needs none.
+/// An error about the word at position `at`. The position is omitted for the first word of a line.
 fn error_at(at: usize, why: String) -> InvalidCommand {
     InvalidCommand(if at == 1 { why } else { format!("at character {at}: {why}") })
 }

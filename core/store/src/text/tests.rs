@@ -84,7 +84,7 @@ fn ranges_have_the_options_of_the_command_line() {
         ("ls --keys-only a/", "a/1\na/2\n"),
         ("ls --at 2", "a/1, x\na/2, y\nb, z\n"),
         ("get a/1 --at 2; count --at 2; count --prefix a/", "x; 3; 2"),
-        // In quotes, and at other commands, these words are data.
+        // In quotes, and in commands without such options, these words are data.
         ("put k '--lease'; put --at --limit; get k; get '--at'", "OK; OK; --lease; --limit"),
         ("put --sequential q/ job; ls q/", "q/00000000000000050001; q/00000000000000050001, job\n"),
         ("delete --prefix a/ --limit 1; ls a/", "1; a/2, y\n"),
@@ -137,7 +137,7 @@ fn a_transaction_executes_the_branch_of_its_conditions() {
         ("if version(a) = 0 then put a 1 else get a", "false; 1"),
         ("if value(a)=1 and created(a) = 2 and modified(a) < 3 and lease(a) = 0 then incr a", "true; 2"),
         ("if value(a) = 'two words' then delete a; delete b", "false"),
-        // Of every key with a prefix. Without any key, all numbers are 0.
+        // A prefix condition must hold for every key with the prefix. If there is no such key, all numbers are 0.
         ("put 'b 1' x; put b) y", "OK; OK"),
         ("if version(prefix b) = 1 and version(prefix c) = 0 then count else print", "true; 3"),
         ("if value('b 1') = x and value(\"b)\") != x then get a", "true; 2"),
@@ -333,7 +333,7 @@ fn truncated_results_are_errors() {
     let text = format_reply(&request, &reply).unwrap_err();
     assert!(text.starts_with(b"3; a\xff, v") && text.ends_with(b"name a longer prefix"));
 
-    // A list without other commands has further pages.
+    // A listing is paginated if it is the only command of its request.
     let (request, reply) = ask("print");
     let revision = store.revision();
     let Page { text, next } = page(&request, revision, &reply).unwrap();

@@ -15,13 +15,13 @@ use std::{
     time::Duration,
 };
 
-/// An election. Candidates lead in the order in which they have come.
+/// An election. Candidates lead in the order in which they began to campaign.
 #[derive(Clone, Debug)]
 #[must_use = "`campaign` takes part in the election"]
 pub struct Election(pub(super) Lock);
 
 impl Election {
-    /// Sets how long a leader stays the leader after it dies. The default is 10 seconds, the minimum 100 ms.
+    /// Sets how long a leader stays the leader after its process dies. The default is 10 seconds, the minimum 100 ms.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }
@@ -38,7 +38,8 @@ impl Election {
         lock.acquire().await.map(Leadership)
     }
 
-    /// The current leader, if there is one. If the name holds other data, the error is that of [`Election::campaign`].
+    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails like
+    /// [`Election::campaign`].
     pub async fn leader(&self) -> Result<Option<Leader>, StoreError> {
         let name = &self.0.target.name[..];
         let (prefix, mut end) = ([name, b"/"].concat(), Vec::new());
@@ -85,7 +86,7 @@ impl Deref for Leadership {
 }
 
 impl Lease {
-    /// Replaces the value of the key that was created at this revision. Proclamations run one at a time.
+    /// Replaces the value of the key that was created at revision `created`. Proclamations run one at a time.
     pub(crate) async fn proclaim(&self, value: &[u8], created: Revision) -> Result<Revision, StoreError> {
         let start = |progress: &mut Progress| {
             if progress.proclamation.is_some() {
@@ -108,8 +109,8 @@ impl Lease {
     }
 }
 
-/// The leaders of an election, and `None` whenever there is none. It is a `Stream`. A slow reader gets only the latest
-/// leader.
+/// A `Stream` of the successive leaders of an election. It yields `None` whenever there is no leader. A slow reader
+/// gets only the latest leader.
 #[derive(Debug)]
 pub struct Leaders {
     recipe: RunningRecipe,

@@ -1,5 +1,5 @@
 //! Locks, semaphores, and leases that are kept alive. Their recipes run on the background thread, and the types here
-//! wait for the reports.
+//! wait for the recipes' reports.
 
 use super::Store;
 use crate::{
@@ -19,7 +19,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 const DEFAULT_TTL: Span = Span::secs(10);
 
-/// A lock or a semaphore that is not held yet. Clients get it in the order in which they have asked.
+/// A lock or a semaphore that is not held yet. Clients get it in the order in which they asked for it.
 #[derive(Clone, Debug)]
 #[must_use = "`acquire` takes the lock"]
 pub struct Lock {
@@ -39,13 +39,13 @@ impl Lock {
         Self { ttl: ttl.into(), ..self }
     }
 
-    /// Waits at most this long for other holders; zero only tries. The cluster still has the store's timeout to
-    /// answer. The default is to wait for ever.
+    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The cluster still
+    /// has the store's timeout to answer. The default is to wait for ever.
     pub fn within(self, limit: Duration) -> Self {
         Self { within: limit.into(), ..self }
     }
 
-    /// Waits until the lock is held. Dropping the future leaves the queue.
+    /// Waits until the lock is held. Dropping the future removes this client from the lock's queue.
     pub async fn acquire(self) -> Result<LockGuard, StoreError> {
         let permits = self.target.permits;
         if !(1..=PERMITS_MAX).contains(&permits) {
@@ -56,7 +56,7 @@ impl Lock {
     }
 }
 
-/// A held lock, or permit of a semaphore. Dropping it releases the lock in the background.
+/// A held lock, or a held permit of a semaphore. Dropping it releases the lock in the background.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
@@ -75,7 +75,7 @@ impl LockGuard {
         &self.fence.key
     }
 
-    /// The condition for a transaction that must not take effect once the lock is lost.
+    /// A condition that holds only while this lock is held. Add it to transactions that must not take effect otherwise.
     pub fn condition(&self) -> Compare {
         self.fence.compare().into()
     }
@@ -103,7 +103,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Waits until a new lease and the target are held.
+    /// Grants a new lease, and waits until the target, if any, is acquired with it.
     pub(super) async fn acquire(
         store: &Store,
         target: Option<Target>,
@@ -125,7 +125,7 @@ impl Lease {
         self.id
     }
 
-    /// Whether the lease is held, by this client's own clock. It sends no request.
+    /// Whether the lease is held, by this client's own clock. No request is sent.
     pub fn state(&self) -> LeaseState {
         self.recipe.progress.read(|progress| {
             match progress.holding.as_ref().map(|holding| holding.until.since(Clock::default().now())) {
@@ -198,7 +198,7 @@ impl Recipe for LimitedClaim {
 pub(super) struct RunningRecipe {
     worker: Arc<Worker>,
     id: TaskId,
-    /// It closes when the recipe has finished.
+    /// The recipe's progress. The monitor closes when the recipe has finished.
     pub progress: Monitor<Progress>,
 }
 
@@ -225,7 +225,7 @@ impl Drop for RunningRecipe {
     }
 }
 
-/// Ends the claim when it is dropped. So even after a panic of the background thread, no lock seems to be held.
+/// Marks the claim as ended when dropped, so that no lock appears to be held after the background thread panics.
 struct Reporter(Publisher<Progress>);
 
 impl Reporter {
@@ -246,12 +246,13 @@ pub(super) struct Progress {
     /// Set while the claim is held.
     pub holding: Option<Holding>,
     is_at_risk: bool,
-    /// What the claim has last waited for, as a sentence.
+    /// The latest reason why the claim had to wait, as a sentence.
     blocked_by: Option<String>,
     /// The value of the claim's key, and the revision of the last proclamation that has changed it.
     pub value: Bytes,
     pub proclaimed: Option<Revision>,
-    /// The proclamation in progress. It stays if its future is dropped, so that no other one gets its result.
+    /// The proclamation in progress. It stays here if its future is dropped, so that a later proclamation does not get
+    /// its result.
     pub proclamation: Option<Proclamation>,
     /// The latest leader, until the observer takes it.
     pub leader: Option<Option<Leader>>,

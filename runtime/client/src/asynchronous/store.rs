@@ -30,13 +30,13 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates a client. `addresses` are the `host:port` of one or more members. It connects with the first call. Each
-    /// request fails after `timeout`.
+    /// Creates a client. `addresses` are the `host:port` of one or more members. The client connects on the first call.
+    /// Each request fails after `timeout`.
     pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
         Self::with_options(addresses, timeout, ClientOptions::default())
     }
 
-    /// Like [`Store::new`], with other limits and retry intervals.
+    /// Like [`Store::new`], but with custom limits and retry intervals.
     pub fn with_options(
         addresses: impl IntoIterator<Item: ToString>,
         timeout: Duration,
@@ -48,7 +48,7 @@ impl Store {
         Ok(Self { worker: Arc::new(Worker::start(&addresses, options)?), timeout: timeout.into() })
     }
 
-    /// A clone whose requests have another timeout.
+    /// Returns a clone that uses a different timeout for its requests.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { worker: self.worker.clone(), timeout: timeout.into() }
@@ -111,8 +111,8 @@ impl Store {
         .await
     }
 
-    /// Executes a transaction atomically. It is refused with [`ExecutionError::TooLarge`] if what it reads does not fit
-    /// into one reply.
+    /// Executes a transaction atomically. It is refused with [`ExecutionError::TooLarge`] if the data that it reads
+    /// does not fit into one reply.
     pub async fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
         let request = Bytes::from(encode_list(&[transaction.operation()]));
         let (revision, reply) = self.send(request.clone()).await?;
@@ -150,7 +150,7 @@ impl Store {
         Watch::start(self.worker.clone(), request, revision)
     }
 
-    /// Discards the history before a revision. It can no longer be read or watched.
+    /// Discards the history before a revision. That history can no longer be read or watched.
     pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         self.execute(Operation::Compact { revision }, done).await
     }
@@ -219,8 +219,8 @@ impl Store {
         self.worker.run_recipe(make, on_report).map(drop)
     }
 
-    /// Whether another cluster answers at the addresses, as after a restore. Watches and locks would wait for ever for
-    /// their own cluster, so a program that gets `true`, and then an error from a read, needs a new store.
+    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait for
+    /// ever for their original cluster. So if this returns `true` and a read then fails, create a new store.
     pub fn seems_replaced(&self) -> bool {
         self.worker.seems_replaced()
     }
@@ -233,7 +233,7 @@ impl Store {
         self.worker.close(self.timeout).await;
     }
 
-    /// Executes one operation. `convert` returns `None` for an outcome that does not fit it.
+    /// Executes one operation. `convert` returns `None` for a reply that does not match the operation.
     pub(super) async fn execute<T>(
         &self,
         operation: Operation<'_>,

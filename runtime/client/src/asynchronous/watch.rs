@@ -23,8 +23,8 @@ use std::{
 /// A watch yields after this many changes, so that a reader with a backlog does not starve other tasks.
 const YIELD_AFTER: u32 = 128;
 
-/// The changes of some keys, in order and each once, even across failovers. It is a `Stream`. Dropping it ends the
-/// watch.
+/// A `Stream` of the changes to the watched keys. Each change is delivered once and in order, even across failovers.
+/// Dropping the stream ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The stream ends after an
 /// error: the store was closed, or the next change is compacted. In the second case, watch and read the keys again.

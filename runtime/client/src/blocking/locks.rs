@@ -6,7 +6,7 @@ use iosdb_core::{LeaseId, Revision};
 use iosdb_store::recipes::{Fence, Leader};
 use std::{ops::Deref, time::Duration};
 
-/// A lock or a semaphore that is not held yet. Clients get it in the order in which they have asked.
+/// A lock or a semaphore that is not held yet. Clients get it in the order in which they asked for it.
 #[derive(Clone, Debug)]
 #[must_use = "`acquire` takes the lock"]
 pub struct Lock(pub(super) asynchronous::Lock);
@@ -17,8 +17,8 @@ impl Lock {
         Self(self.0.ttl(ttl))
     }
 
-    /// Waits at most this long for other holders; zero only tries. The cluster still has the store's timeout to
-    /// answer. The default is to wait for ever.
+    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The cluster still
+    /// has the store's timeout to answer. The default is to wait for ever.
     pub fn within(self, limit: Duration) -> Self {
         Self(self.0.within(limit))
     }
@@ -29,7 +29,7 @@ impl Lock {
     }
 }
 
-/// A held lock, or permit of a semaphore. Dropping it releases the lock in the background.
+/// A held lock, or a held permit of a semaphore. Dropping it releases the lock in the background.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
@@ -52,7 +52,7 @@ impl LockGuard {
         &self.fence.key
     }
 
-    /// The condition for a transaction that must not take effect once the lock is lost.
+    /// A condition that holds only while this lock is held. Add it to transactions that must not take effect otherwise.
     pub fn condition(&self) -> Compare {
         self.fence.compare().into()
     }
@@ -82,7 +82,7 @@ impl Lease {
         self.0.id()
     }
 
-    /// Whether the lease is held, by this client's own clock. It sends no request.
+    /// Whether the lease is held, by this client's own clock. No request is sent.
     pub fn state(&self) -> LeaseState {
         self.0.state()
     }
@@ -103,13 +103,13 @@ impl Lease {
     }
 }
 
-/// An election. Candidates lead in the order in which they have come.
+/// An election. Candidates lead in the order in which they began to campaign.
 #[derive(Clone, Debug)]
 #[must_use = "`campaign` takes part in the election"]
 pub struct Election(pub(super) asynchronous::Election);
 
 impl Election {
-    /// Sets how long a leader stays the leader after it dies. The default is 10 seconds, the minimum 100 ms.
+    /// Sets how long a leader stays the leader after its process dies. The default is 10 seconds, the minimum 100 ms.
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }
@@ -124,7 +124,8 @@ impl Election {
         block_on(self.0.campaign(value)).map(|leadership| Leadership(LockGuard::new(leadership.0)))
     }
 
-    /// The current leader, if there is one. If the name holds other data, the error is that of [`Election::campaign`].
+    /// The current leader, if there is one. If unrelated data is stored under the election's name, this fails like
+    /// [`Election::campaign`].
     pub fn leader(&self) -> Result<Option<Leader>, StoreError> {
         block_on(self.0.leader())
     }
@@ -161,8 +162,8 @@ impl Deref for Leadership {
     }
 }
 
-/// The leaders of an election, and `None` whenever there is none. `next` waits until the leader or its value changes. A
-/// slow reader gets only the latest leader.
+/// An iterator over the successive leaders of an election. It yields `None` whenever there is no leader. `next` waits
+/// until the leader or its value changes. A slow reader gets only the latest leader.
 #[derive(Debug)]
 pub struct Leaders(asynchronous::Leaders);
 

@@ -1,4 +1,5 @@
-//! The blocking store. Each method runs the future of the async store on the calling thread, so the two cannot differ.
+//! The blocking store. Each method runs the future of the async store on the calling thread, so both stores behave the
+//! same.
 
 mod locks;
 mod store;

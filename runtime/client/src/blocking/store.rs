@@ -18,13 +18,13 @@ use std::time::Duration;
 pub struct Store(asynchronous::Store);
 
 impl Store {
-    /// Creates a client. `addresses` are the `host:port` of one or more members. It connects with the first call. Each
-    /// request fails after `timeout`.
+    /// Creates a client. `addresses` are the `host:port` of one or more members. The client connects on the first call.
+    /// Each request fails after `timeout`.
     pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
         asynchronous::Store::new(addresses, timeout).map(Self)
     }
 
-    /// Like [`Store::new`], with other limits and retry intervals.
+    /// Like [`Store::new`], but with custom limits and retry intervals.
     pub fn with_options(
         addresses: impl IntoIterator<Item: ToString>,
         timeout: Duration,
@@ -33,7 +33,7 @@ impl Store {
         asynchronous::Store::with_options(addresses, timeout, options).map(Self)
     }
 
-    /// A clone whose requests have another timeout.
+    /// Returns a clone that uses a different timeout for its requests.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self(self.0.with_timeout(timeout))
@@ -111,7 +111,7 @@ impl Store {
         self.0.watch_from(prefix, revision).map(Watch)
     }
 
-    /// Discards the history before a revision. It can no longer be read or watched.
+    /// Discards the history before a revision. That history can no longer be read or watched.
     pub fn compact(&self, revision: Revision) -> Result<(), StoreError> {
         block_on(self.0.compact(revision))
     }
@@ -167,8 +167,8 @@ impl Store {
         self.0.run_recipe(make, on_report)
     }
 
-    /// Whether another cluster answers at the addresses, as after a restore. Watches and locks would wait for ever for
-    /// their own cluster, so a program that gets `true`, and then an error from a read, needs a new store.
+    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait for
+    /// ever for their original cluster. So if this returns `true` and a read then fails, create a new store.
     pub fn seems_replaced(&self) -> bool {
         self.0.seems_replaced()
     }
@@ -219,8 +219,8 @@ impl Range {
     }
 }
 
-/// The changes of some keys, in order and each once, even across failovers. `next` waits for the next change. Dropping
-/// it ends the watch.
+/// An iterator over the changes to the watched keys. Each change is delivered once and in order, even across failovers.
+/// `next` waits for the next change. Dropping it ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The iterator ends after an
 /// error: the store was closed, or the next change is compacted. In the second case, watch and read the keys again.

@@ -1,6 +1,6 @@
 //! Sends a single request to one node over a new connection, without a session or retries.
 //!
-//! [`ask`] accepts an answer of any node. Commands that change something use [`ask_member`], which first checks that
+//! [`ask`] accepts an answer from any node. Commands that change something use [`ask_member`], which first checks that
 //! the node belongs to the intended cluster.
 
 use iosdb_core::{
@@ -145,7 +145,8 @@ fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Re
     let addresses = address.find(until(clock.now(), deadline))?;
     let mut result = Err(io::ErrorKind::NotFound.into());
     for (left, at) in (1..=addresses.len() as u32).rev().zip(&addresses) {
-        // Every address gets an equal share of the time. A timeout of zero would be refused with a misleading error.
+        // Every address gets an equal share of the time. The system would reject a timeout of zero with a misleading
+        // error.
         let share = until(clock.now(), deadline) / left;
         result =
             if share.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { TcpStream::connect_timeout(at, share) };
@@ -189,7 +190,7 @@ fn read_response(socket: &mut TcpStream, clock: &mut Clock, deadline: Time) -> i
             Err(error) => return Err(error),
         };
         let mut bytes = &scratch[..read];
-        if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(unreadable)? {
+        if let Some(response) = reader.read(&mut bytes, &mut payloads).map_err(decode_error)? {
             return Ok(response);
         }
     }
@@ -199,12 +200,12 @@ fn refused(error: FrameError) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// The error for an answer that cannot be decoded. If it comes from another kind of port, the error says which.
-pub(super) fn unreadable(error: FrameError) -> io::Error {
+/// The error for an answer that cannot be decoded. If the port speaks another protocol, the error says so.
+pub(super) fn decode_error(error: FrameError) -> io::Error {
     let found = match error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
         FrameError::Magic(b'H') => "it speaks only HTTP, as a `metrics` address or a server of `etcd` does",
-        // The record type of an alert.
+        // The first byte of a TLS alert record.
         FrameError::Magic(0x15) => "it speaks TLS, as an `etcd` address may",
         FrameError::Magic(_) => "it speaks another protocol",
         _ => return refused(error),

@@ -1,4 +1,4 @@
-//! The low-level client, for benchmarks and for other services than the store. It takes encoded requests, and its
+//! The low-level client, for benchmarks and for services other than the store. It takes encoded requests, and its
 //! caller runs the event loop. Keepalives are sent only while that loop runs.
 //!
 //! A [`Driver`] has several sessions (*lanes*), each with up to 64 writes in flight. They share a few connections.
@@ -8,17 +8,18 @@
 //!             |  |         |    `Routes` assigns each response to its lane, by tag or session
 //!   connection a  connection b   one TCP connection each; lane i uses those of group i mod `connections`
 //! ```
-//! Each lane works as if it had connections of its own. Three rules ensure that:
-//! - *A lane is attached to a connection at most once.* After it has left, it gets no more messages from that
-//!   connection. So each message belongs to the lane's current attempt, as the core's client requires.
-//! - A lane that reconnects to an address whose connection it has left gets a new connection, which others may join.
+//! Each lane works as if it had its own connections. Three rules ensure that:
+//! - *A lane is attached to a connection at most once.* After a lane has left a connection, it gets no more messages
+//!   from it. So each message belongs to the lane's current attempt, as the core's client requires.
+//! - If a lane has left a connection and reconnects to the same address, it gets a new connection, which other lanes
+//!   may join.
 //! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
 //!
-//! All lanes belong to one cluster. Once a lane has confirmed the cluster, every other lane joins it before its next
-//! step, so no two lanes can choose differently.
+//! All lanes belong to one cluster. Once a lane has confirmed the cluster, every other lane adopts that cluster before
+//! its next step, so no two lanes can choose differently.
 //!
-//! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So
-//! a batch of answers takes one read, and the requests that follow it one write.
+//! The driver has no thread of its own. [`Driver::turn`] sends submitted requests, waits, and collects outcomes. So a
+//! batch of answers takes one read, and the next batch of requests takes one write.
 //!
 //! [`ask`] and [`DirectConnection`] talk to one member, without a session or retries, for example to read its status.
 
@@ -32,7 +33,7 @@ pub use direct::{
 };
 
 use bytes::Bytes;
-use direct::{OTHER_CLUSTER, unreadable};
+use direct::{OTHER_CLUSTER, decode_error};
 use inputs::Inputs;
 use iosdb_core::{
     ClusterId, Revision, Span, Time,
@@ -78,7 +79,7 @@ const LANES_MAX: usize = 4096;
 pub struct DriverOptions {
     /// Number of sessions, from 1 to 4096. Each has up to [`ClientOptions::in_flight_max`] writes in flight.
     pub sessions: usize,
-    /// Connections to each member in use. More than there are sessions have no effect.
+    /// Number of connections to each member in use. A number above `sessions` has no further effect.
     pub connections: usize,
     /// The options of each session's client.
     pub client: ClientOptions,
@@ -102,9 +103,9 @@ impl From<ClientOptions> for DriverOptions {
 pub struct Completion {
     pub operation: OperationId,
     pub outcome: Outcome,
-    /// How many times it was sent, and 1 if it was not sent at all.
+    /// How many times the operation was sent. It is 1 even if the operation was never sent.
     pub tries: u32,
-    /// When the outcome was known, by [`Driver::now`].
+    /// When the outcome became known, on the clock of [`Driver::now`].
     pub at: Time,
 }
 
@@ -114,9 +115,9 @@ pub enum WatchEvent {
     /// Events, in order. All events of one revision are in one report.
     Events {
         watch: WatchId,
-        /// Every event before this revision was reported.
+        /// Every event before this revision has been reported.
         next: Revision,
-        /// The events, as the service encodes them. Without any, it only reports progress.
+        /// The events, as the service encodes them. If there are none, the report only signals progress.
         payload: Bytes,
     },
     /// The watch has ended, and no further report follows.
@@ -137,7 +138,7 @@ pub struct Driver {
     routes: Routes,
     /// Lanes that wait for a name to be resolved before they can connect.
     names: Resolver<(usize, EndpointId)>,
-    /// By key, which is also the poll token.
+    /// The open connections. The key of each is also its poll token.
     connections: Slab<SharedConnection>,
     /// Connections with an event or unread data, without duplicates. Some may be closed already.
     ready: Vec<u64>,
@@ -151,18 +152,18 @@ pub struct Driver {
     in_flight_max: usize,
     inputs: Inputs,
     encoder: Encoder,
-    /// Buffers that are empty between steps, `lane_inputs` and `out`, kept to reuse their memory.
+    /// `lane_inputs` and `out` are empty between steps. They are kept to reuse their memory.
     lane_inputs: Vec<ClientInput>,
     out: Vec<ClientOutput>,
     completions: Vec<Completion>,
     watch_events: VecDeque<WatchEvent>,
-    /// Number of watches begun. The number of a watch names its lane.
+    /// Number of watches started so far. The id of a watch determines its lane.
     watches: u64,
-    /// By operation, how many times it was sent, if more than once.
+    /// The number of attempts for each operation that was sent more than once.
     retried: BTreeMap<OperationId, u32>,
     read_buffer: ReadBuffer,
     io_batch: IoBatch,
-    /// By address, the error of the last attempt to connect.
+    /// The error of the last connection attempt to each address.
     connection_errors: BTreeMap<String, String>,
     /// The addresses that were passed to [`Driver::new`].
     initial_addresses: Vec<String>,
@@ -172,9 +173,9 @@ pub struct Driver {
 #[derive(Debug)]
 struct Lane {
     client: Client,
-    /// By endpoint, its `host:port`. Names are resolved for every connection.
+    /// The `host:port` of each endpoint. Names are resolved again for every connection.
     addresses: Vec<String>,
-    /// By endpoint, the key of the connection that the lane is attached to.
+    /// For each endpoint, the key of the connection that the lane is attached to.
     attached: Vec<Option<u64>>,
     /// Number of operations submitted and not finished.
     outstanding: usize,
@@ -182,8 +183,8 @@ struct Lane {
 }
 
 impl Driver {
-    /// A client of one cluster. `addresses` are client addresses of some of its members, each a `host:port`; it learns
-    /// the others from them. It connects when it has something to send.
+    /// A client of one cluster. `addresses` are client addresses of some of its members, each a `host:port`; the client
+    /// learns the other addresses from those members. It connects when it has something to send.
     ///
     /// # Panics
     /// If there is no address, or the options are out of range.
@@ -252,7 +253,7 @@ impl Driver {
     pub fn submit(&mut self, execution_mode: impl Into<ExecutionMode>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
-        let lane = self.idle_lane();
+        let lane = self.pick_lane();
         self.lanes[lane].outstanding += 1;
         let is_urgent = iosdb_store::is_refresh(&payload);
         self.inputs.push(
@@ -269,7 +270,7 @@ impl Driver {
         operation
     }
 
-    /// Submits an operation and runs the loop until it has ended, for at most `timeout`.
+    /// Submits an operation and runs the loop until the operation has ended, for at most `timeout`.
     pub fn call(
         &mut self,
         execution_mode: impl Into<ExecutionMode>,
@@ -355,8 +356,8 @@ impl Driver {
         self.connection_errors.iter().map(|(address, error)| (address.as_str(), error.as_str()))
     }
 
-    /// Whether all given addresses fail, and another cluster answers at an address, as after a restore. Only a request
-    /// shows whether the client's own cluster still answers elsewhere.
+    /// Whether connections to all initial addresses fail and a different cluster answers at some address, as after a
+    /// restore. Only a request can show whether the client's own cluster still answers elsewhere.
     pub fn seems_replaced(&self) -> bool {
         self.connection_errors.values().any(|error| error.starts_with(OTHER_CLUSTER))
             && self.initial_addresses.iter().all(|address| self.connection_errors.contains_key(address))
@@ -367,8 +368,9 @@ impl Driver {
         self.connections.len()
     }
 
-    /// The next lane that can send at once, or simply the next.
-    fn idle_lane(&mut self) -> usize {
+    /// Picks the next lane in round-robin order that can send at once. If all lanes are full, picks the next one
+    /// anyway.
+    fn pick_lane(&mut self) -> usize {
         let count = self.lanes.len();
         let mut lanes = (self.next_lane..count).chain(0..self.next_lane);
         let idle = lanes.find(|lane| self.lanes[*lane].outstanding < self.in_flight_max);
@@ -503,8 +505,8 @@ impl Driver {
     fn attach_resolved(&mut self) {
         while let Some((name, waiting, mut found)) = self.names.next_result() {
             if let Ok(addresses) = &mut found {
-                // An address that does not respond takes a whole attempt. Starting at a random one avoids always
-                // waiting for the same.
+                // An unresponsive address uses up a whole attempt. Starting at a random address avoids always waiting
+                // for the same one.
                 let first = random().map_or(0, |random| random as usize % addresses.len());
                 addresses.rotate_left(first);
             }
@@ -522,7 +524,7 @@ impl Driver {
 
     fn join(&mut self, lane: usize, endpoint: EndpointId) -> bool {
         let (group, address) = (lane % self.connections_max, &self.lanes[lane].addresses[endpoint.0]);
-        let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.takes(lane, group, address);
+        let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_lane(lane, group, address);
         let Some((number, connection)) = self.connections.iter_mut().find(fits) else { return false };
         connection.lanes.insert(lane, endpoint);
         if connection.established {
@@ -614,7 +616,7 @@ impl Driver {
                 inputs.push(lane, ClientInput::Received { endpoint, response });
             }
         });
-        // Lanes that share the connection wait behind each other's answers.
+        // A lane's answer may be queued behind those of other lanes, so tell all lanes that data is arriving.
         let now = self.clock.now();
         if was_readable && now.since(*reported) >= PROGRESS_INTERVAL {
             *reported = now;
@@ -667,7 +669,7 @@ impl Driver {
             self.inputs.push(lane, ClientInput::Disconnected { endpoint });
         }
         let error = match lost {
-            StreamError::Frame(error) => unreadable(*error).to_string(),
+            StreamError::Frame(error) => decode_error(*error).to_string(),
             StreamError::Pipe(error) => error.to_string(),
         };
         self.connection_errors.insert(connection.address, error);
@@ -686,7 +688,7 @@ impl Lane {
     }
 }
 
-/// The file name of this program, by which members show its requests to operators.
+/// The file name of this program. Members use it to show operators who sent a request.
 fn program_name() -> String {
     let path = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()

@@ -1,8 +1,8 @@
 //! Assigns responses to lanes that share a connection. Lanes number their requests independently of each other.
 //!
-//! A request with tag `t` is sent with tag `t * lanes + lane`, which is reversed in the response. A response to a write
-//! is assigned by its session, which belongs to the lane that last wrote in it. An invalid response of a node reaches
-//! any lane or none; lanes ignore responses that they do not expect.
+//! A request with tag `t` is sent with tag `t * lanes + lane`, and the response gets its original tag back. A response
+//! to a write goes to the lane that last wrote in its session. An invalid response from a node may reach any lane or
+//! none; lanes ignore responses that they do not expect.
 
 use iosdb_core::{
     SessionId,

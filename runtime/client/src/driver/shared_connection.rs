@@ -17,10 +17,10 @@ pub(super) struct SharedConnection {
     pub(super) others: vec::IntoIter<SocketAddr>,
     group: usize,
     pub(super) established: bool,
-    /// Whether it is in `Driver::ready`, and in `Driver::unsent`.
+    /// Whether the connection is listed in `Driver::ready`. The next field says the same for `Driver::unsent`.
     pub(super) ready: bool,
     pub(super) unsent: bool,
-    /// When the lanes were last notified that bytes arrive.
+    /// When the lanes were last notified that data is arriving.
     pub(super) reported: Time,
     /// The attached lanes, each with its endpoint for this connection.
     pub(super) lanes: BTreeMap<usize, EndpointId>,
@@ -52,14 +52,14 @@ impl SharedConnection {
         }
     }
 
-    /// The socket for a batched read, if data may be available. Not before the connection is established: reading would
-    /// consume the error of a failed attempt, which is reported only once.
+    /// The socket for a batched read, if data may be available. Returns `None` until the connection is established:
+    /// reading would consume the error of a failed attempt, which is reported only once.
     pub(super) fn source(&self) -> Option<BorrowedFd<'_>> {
         if self.established { self.stream.pipe().source() } else { None }
     }
 
     /// Whether `lane` may be attached, given its group and the address it wants to connect to.
-    pub(super) fn takes(&self, lane: usize, group: usize, address: &str) -> bool {
+    pub(super) fn accepts_lane(&self, lane: usize, group: usize, address: &str) -> bool {
         self.group == group && self.address == address && !self.left.contains(&lane) && !self.lanes.contains_key(&lane)
     }
 }

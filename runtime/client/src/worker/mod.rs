@@ -1,7 +1,8 @@
 //! The background thread of a store, and the queue through which callers reach it.
 //!
 //! The thread owns the [`Driver`], and with it the session and every request that was sent. A future only waits for a
-//! result. So dropping it cannot disturb a sequence number, and leases are refreshed however busy the callers are.
+//! result. So dropping a future cannot disturb the session's sequence numbers, and leases are refreshed however busy
+//! the callers are.
 
 mod recipes;
 mod thread;
@@ -38,7 +39,7 @@ const DROP_TIMEOUT: Span = Span::secs(5);
 /// The callers' side of the thread. Dropping it closes the client in the background.
 pub struct Worker {
     shared: Arc<Shared>,
-    /// It closes when the thread ends.
+    /// This monitor closes when the thread ends.
     thread: Monitor<()>,
     next_id: AtomicU64,
 }
@@ -55,12 +56,12 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// Calls that wait for room in the driver, by the time at which they must leave the queue. A dropped future removes
-    /// its call, so the callers' own futures bound the length.
+    /// Calls that wait for room in the driver, ordered by the time at which they must leave the queue. A dropped future
+    /// removes its call, so the queue holds at most one call for each live future.
     calls: BTreeMap<(Time, TaskId), Call>,
-    /// The thread takes all of them in each iteration.
+    /// The thread takes all pending commands in each iteration.
     commands: Vec<Command>,
-    /// Once it is set, no new work is accepted, and the thread ends by this time.
+    /// The deadline for closing. Once it is set, no new work is accepted, and the thread ends by this time.
     close_by: Option<Time>,
     /// The thread was woken and has not looked at the queue yet.
     is_notified: bool,
@@ -111,7 +112,8 @@ impl Worker {
         monitor.wait(Option::take).await.unwrap_or(Err(StoreError::Stopped))
     }
 
-    /// Starts a watch. Its events are bounded by [`ClientOptions::watch_credit`] until they are [`Worker::consumed`].
+    /// Starts a watch. At most [`ClientOptions::watch_credit`] bytes of events are buffered until [`Worker::consumed`]
+    /// returns the credit.
     pub fn watch(&self, payload: Bytes, from: Revision) -> Result<(TaskId, Monitor<VecDeque<WatchEvent>>), StoreError> {
         let (id, (events, monitor)) = (self.next_id(), monitor(VecDeque::new()));
         self.start_task(|queue| queue.commands.push(Command::Watch { id, payload, from, events }))?;
@@ -138,7 +140,7 @@ impl Worker {
         Ok(id)
     }
 
-    /// Has no effect once the recipe has finished.
+    /// Passes an input to a recipe. Has no effect once the recipe has finished.
     pub fn recipe_input(&self, id: TaskId, input: RecipeInput) {
         self.send(Command::RecipeInput { id, input });
     }
@@ -234,12 +236,12 @@ mod tests {
         task::Context,
     };
 
-    /// A client whose driver takes one call, of a member that never answers.
+    /// A worker whose driver has room for one call, and the listener of a member that never answers.
     fn full_worker() -> (Worker, TcpListener) {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
         let worker = Worker::start(&[silent.local_addr().unwrap().to_string()], options).unwrap();
-        // It stays in the driver after its future is dropped.
+        // The first call stays in the driver after its future is dropped.
         let mut first = Box::pin(write(&worker, Span::secs(600)));
         start(first.as_mut());
         while !worker.shared.queue().calls.is_empty() {

@@ -9,13 +9,13 @@ use iosdb_core::{
 use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Gets the reports of a recipe. The last one is [`Report::Ended`].
+/// A callback that receives the reports of a recipe. The last one is [`Report::Ended`].
 pub(super) type OnReport = Box<dyn FnMut(Report) + Send>;
 
 struct ActiveRecipe {
     recipe: Box<dyn Recipe + Send>,
     on_report: OnReport,
-    /// The driver's number of the open watch.
+    /// The id of the recipe's open watch in the driver.
     watch: Option<WatchId>,
     /// The deadline that is listed in [`Recipes::deadlines`].
     deadline: Option<Time>,
@@ -25,9 +25,9 @@ struct ActiveRecipe {
 #[derive(Default)]
 pub(super) struct Recipes {
     running: BTreeMap<TaskId, ActiveRecipe>,
-    /// By pending operation of the driver: the recipe, and the recipe's own number.
+    /// Maps each pending operation of the driver to its recipe, and to the id that the recipe uses for it.
     requests: BTreeMap<OperationId, (TaskId, OperationId)>,
-    /// The same for open watches.
+    /// Maps each open watch of the driver to its recipe, and to the id that the recipe uses for it.
     watches: BTreeMap<WatchId, (TaskId, WatchId)>,
     deadlines: BTreeSet<(Time, TaskId)>,
     inputs: VecDeque<(TaskId, RecipeInput)>,
@@ -44,7 +44,7 @@ impl Recipes {
         self.inputs.push_back((id, input));
     }
 
-    /// Asks all recipes to end and to leave nothing behind.
+    /// Asks all recipes to release what they hold and to end.
     pub fn release_all(&mut self) {
         self.inputs.extend(self.running.keys().map(|id| (*id, RecipeInput::Release)));
     }
@@ -132,7 +132,7 @@ impl Recipes {
         }
     }
 
-    /// Ends all recipes without a request, because the thread stops. Their leases expire by themselves.
+    /// Ends all recipes without sending any request, because the thread stops. Their leases expire by themselves.
     pub fn abandon(&mut self, why: &str) {
         for running in self.running.values_mut().filter(|running| !running.has_ended) {
             (running.on_report)(Report::Ended(End::Failed(why.to_owned())));

@@ -58,7 +58,8 @@ impl EventLoop {
         }
     }
 
-    /// Takes all commands, and as many calls as fit. Returns the deadlines for closing and of the next queued call.
+    /// Takes all commands, and as many calls as the driver has room for. Returns the deadline for closing, and the
+    /// deadline of the next queued call.
     fn take_queue(&mut self) -> (Option<Time>, Option<Time>) {
         let now = self.driver.now();
         let mut queue = self.shared.queue();

@@ -29,12 +29,12 @@ impl Call {
         self.shared.borrow().now
     }
 
-    /// Reads the status of this member, as of this turn.
+    /// Reads the status of this member, as of the current turn of the gateway.
     pub fn member<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
         read(self.shared.borrow().member.as_ref().expect("no call starts before the member has"))
     }
 
-    /// `http` or `https`.
+    /// The scheme of the members' URLs: `http` or `https`.
     pub fn scheme(&self) -> &'static str {
         self.shared.borrow().scheme
     }
@@ -63,7 +63,7 @@ impl Call {
 
     // ---- Receiving.
 
-    /// The next message. `None` after the last one.
+    /// Waits for the client's next message. Returns `None` after the last one.
     pub async fn message(&self) -> Option<Bytes> {
         loop {
             match self.next_event(None).await {
@@ -88,13 +88,13 @@ impl Call {
         .await
     }
 
-    /// Events that arrive meanwhile stay in the inbox.
+    /// Waits for `span`. Events that arrive meanwhile stay in the inbox.
     pub async fn sleep(&self, span: Span) {
         let end = self.now() + span;
         poll_fn(|_| if self.is_due(end) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Whether `at` has passed. If not, sets a timer that polls this call then.
+    /// Whether `at` has passed. If not, sets a timer that polls this call at that time.
     pub(super) fn is_due(&self, at: Time) -> bool {
         let mut shared = self.shared.borrow_mut();
         let is_due = shared.now >= at;
@@ -104,7 +104,7 @@ impl Call {
         is_due
     }
 
-    /// Another message that has arrived already, if it is the next event.
+    /// Takes the next event without waiting, if it is a message.
     pub fn buffered_message(&self) -> Option<Bytes> {
         self.inbox.borrow_mut().pop_message()
     }
@@ -148,7 +148,7 @@ impl Call {
         self.reply(message);
     }
 
-    /// Waits until the client has read enough of a stream to send more.
+    /// Waits until the client has read enough of a stream for the call to send more.
     pub async fn wait_for_capacity(&self) {
         poll_fn(|_| if self.inbox.borrow().has_backpressure() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
@@ -158,14 +158,14 @@ impl Call {
         self.shared.borrow().reply_max
     }
 
-    /// Counts bytes that this call collects for its only reply. Refuses a reply that would be too long.
+    /// Charges `bytes` to the reply that this unary call is collecting. Fails if the reply would become too long.
     pub fn collect(&self, bytes: usize) -> Result<(), Error> {
         self.hold(bytes);
         let limit = self.reply_max();
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
-    /// Counts bytes that this call keeps for a later message, until [`Call::release`].
+    /// Charges `bytes` that this call keeps for a later message to its memory, until [`Call::release`].
     pub fn hold(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }

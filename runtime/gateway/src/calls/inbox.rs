@@ -17,7 +17,7 @@ use std::{
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Bytes counted for each event besides its payload.
 const EVENT_OVERHEAD: usize = 64;
-/// Bytes of unread replies above which a stream waits for its client.
+/// A stream waits for its client while more than this many bytes of replies are unread.
 const UNREAD_MAX: usize = 1 << 20;
 
 /// An input for a call.
@@ -26,7 +26,7 @@ pub(crate) enum CallEvent {
     Message(Bytes),
     /// The client sends no more messages.
     EndOfMessages,
-    /// Events of a watch. The call has every event before `next`.
+    /// Events of a watch. Every event before revision `next` has now been delivered.
     WatchEvents {
         watch: RequestId,
         next: Revision,

@@ -1,12 +1,12 @@
-//! The scheduler of calls. Each call is a future that waits for messages of its client, outcomes of its requests, and
+//! The scheduler of calls. Each call is a future that waits for messages from its client, outcomes of its requests, and
 //! events of its watches.
 //!
 //! Each input of a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready ones. A call
 //! that waits costs nothing, and dropping its future ends it at any point, unless it is [shielded](Call::shield). A
 //! service sees its call as a [`Call`], through which it talks to [its client](call) and to [the cluster](requests).
 //!
-//! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits its messages, and
-//! the [`crate::Gateway`] limits the memory of all calls together.
+//! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
+//! queued messages, and the [`crate::Gateway`] limits the memory of all calls together.
 
 mod call;
 mod inbox;
@@ -231,7 +231,7 @@ impl Calls {
 
     // ---- The node.
 
-    /// Executes a request of the driver. [`CallOutput::Executed`] follows.
+    /// Executes a store request for the driver. The outcome is reported as [`CallOutput::Executed`].
     pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
         let mut shared = self.shared.borrow_mut();
         let id = shared.new_request(Owner::Driver(id));

@@ -69,8 +69,8 @@ impl Call {
         Ok(self.execute(ExecutionMode::Read(ReadMode::Leader), empty_request()).await?.0)
     }
 
-    /// The revision returned by an empty transaction, which as a write adds a log entry. Without a leader, returns the
-    /// local revision.
+    /// Executes an empty transaction and returns its revision. In write mode, this adds a log entry. Without a leader,
+    /// returns the local revision.
     pub async fn latest_revision(&self, execution_mode: ExecutionMode) -> Result<Revision, Error> {
         Ok(self.execute_or_read_locally(execution_mode, empty_request()).await?.0)
     }
@@ -116,7 +116,8 @@ impl Call {
         });
     }
 
-    /// Sends the node a request that needs no session, and waits for its response. `request` builds it from a tag.
+    /// Sends the node a request that needs no session, and waits for its response. `request` builds the request from a
+    /// tag.
     pub async fn ask_node(&self, request: impl FnOnce(u64) -> ClientRequest) -> Result<ClientResponse, Error> {
         match self
             .completion(self.begin(|shared, id| shared.sessions.send(request(id.0).by(self.caller.clone()))))
@@ -133,8 +134,8 @@ impl Call {
         matches!(self.completion(request).await, Completion::Readiness(true))
     }
 
-    /// Opens a watch at this member. Its events come by [`Call::next_event`], at most `credit` bytes ahead of
-    /// [`Call::add_credit`].
+    /// Opens a watch at this member. [`Call::next_event`] returns its events. The member pauses after `credit` bytes,
+    /// until [`Call::add_credit`] is called.
     pub fn watch(&self, payload: Bytes, from: Revision, credit: u32) -> RequestId {
         let watch = self.begin(|shared, id| {
             shared

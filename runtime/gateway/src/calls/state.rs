@@ -24,7 +24,7 @@ pub(crate) enum CallOutput {
     Message(CallId, Bytes),
     End(CallId, Result<(), Error>),
     CheckReadiness(RequestId),
-    /// The outcome of a request of the driver.
+    /// The outcome of a store request that was executed for the driver.
     Executed(HttpRequestId, Outcome),
 }
 

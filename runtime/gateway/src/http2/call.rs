@@ -1,4 +1,4 @@
-//! A stream of HTTP/2 with a call of gRPC: the messages that arrive, and the reply.
+//! An HTTP/2 stream that carries a gRPC call: its incoming messages and its reply.
 
 use super::send_part;
 use crate::{
@@ -21,7 +21,8 @@ const COALESCE_MAX: usize = 4 << 10;
 /// Setting up the decompression of a message takes about as long as producing this many bytes.
 const GZIP_SETUP: usize = 16 << 10;
 
-/// Whether a request is a call of gRPC. Other HTTP clients take the status 200 of a failed call for success.
+/// Whether a request is a call of gRPC. Other HTTP clients would mistake the status 200 of a failed gRPC call for
+/// success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(GRPC.as_bytes()));
     request.method() == Method::POST && matches!(suffix, Some([] | [b'+' | b';', ..]))
@@ -32,7 +33,7 @@ pub(super) struct Stream {
     body: Option<RecvStream>,
     /// An incomplete message, or a compressed message and all bytes after it.
     buffer: BytesMut,
-    /// Messages may be compressed.
+    /// The client's messages may be compressed with gzip.
     has_gzip: bool,
     has_message: bool,
     respond: SendResponse<Bytes>,
@@ -40,7 +41,7 @@ pub(super) struct Stream {
     reply: Option<SendStream<Bytes>>,
     /// Parts of messages that `h2` has not taken yet.
     unsent: VecDeque<Bytes>,
-    /// The result of the call, which follows its messages.
+    /// The result of the call, which is sent after its messages.
     pub end: Option<Result<(), Error>>,
 }
 
@@ -113,7 +114,8 @@ impl Stream {
             && message_length(&self.buffer).is_ok_and(|length| length.is_some_and(|length| length <= self.buffer.len()))
     }
 
-    /// Delivers the compressed message that waits, and the plain ones after it. Returns the work in bytes.
+    /// Delivers the compressed message that waits, and the plain ones after it. Returns the cost of this work, measured
+    /// in bytes.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
         let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let (compressed, mut plain) = (self.buffer.split_to(length), Vec::new());

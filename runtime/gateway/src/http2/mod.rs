@@ -1,4 +1,4 @@
-//! One connection: HTTP/2 as a state machine over bytes. A stream carries a [`call`] of gRPC or a [`plain`] request,
+//! One HTTP/2 connection, as a state machine over bytes. A stream carries a [`call`] of gRPC or a [`plain`] request,
 //! depending on its content type: with TLS, curl, browsers and programs in Go choose HTTP/2 for everything.
 //!
 //! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls it until it makes no more progress, so its
@@ -7,8 +7,9 @@
 //! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
 //! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
 //!
-//! A connection without progress is closed after [`IDLE_TIMEOUT`], unless all its calls wait for this member. So a
-//! watch may wait for events indefinitely, but a client that stops reading replies or sending its request times out.
+//! A connection without progress is closed after [`IDLE_TIMEOUT`], unless all its calls are waiting for this member
+//! rather than for the client. So a watch may wait for events indefinitely, but a client that stops reading replies or
+//! sending its request times out.
 
 mod call;
 mod plain;
@@ -45,8 +46,9 @@ const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
 /// How long a connection may have no call, or only calls that wait for the client.
 const IDLE_TIMEOUT: Span = Span::secs(300);
-/// Requests of one connection that the driver answers at the same time. Further ones wait, so that one connection
-/// cannot make it render thousands of pages at once, or read thousands of values that the client does not take.
+/// Maximum number of requests from one connection that the driver works on at a time. Further ones wait, so that one
+/// connection cannot make the driver render thousands of pages at once, or read thousands of values that the client
+/// never receives.
 const DRIVER_REQUESTS_MAX: usize = 32;
 
 enum ConnectionPhase {
@@ -104,7 +106,7 @@ impl Http2Connection {
         }
     }
 
-    /// Lets `h2` read and write, and accepts calls. Returns whether there were any.
+    /// Lets `h2` read and write, and accepts calls. Returns whether any call was accepted.
     fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, Closed> {
         let ConnectionPhase::Open(connection) = &mut self.phase else { unreachable!("the handshake is complete") };
         let mut is_accepting = false;

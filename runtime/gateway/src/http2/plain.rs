@@ -1,4 +1,4 @@
-//! A stream of HTTP/2 with a request other than gRPC: a page, a key, or a call in JSON.
+//! An HTTP/2 stream that carries a request other than gRPC: for a page, for a key, or to the JSON gateway.
 
 use super::send_part;
 use crate::{
@@ -14,8 +14,8 @@ use http::{
 };
 use std::task::{Context, Poll};
 
-/// A body that is too long is read up to this length before it is refused. A response in the middle of a body ends with
-/// a reset of the stream, and then curl reports that in place of the response.
+/// A body that is too long is read up to this length before it is refused. Responding before the body is complete
+/// resets the stream, and curl then reports the reset instead of the response.
 const DISCARDED_MAX: usize = 64 << 20;
 
 pub(super) struct Stream {
@@ -45,7 +45,7 @@ impl Stream {
         if head.headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue")) {
             let mut interim = Response::new(());
             *interim.status_mut() = StatusCode::CONTINUE;
-            // An error means that the client has cancelled the request, which its body reports.
+            // An error means that the client has cancelled the request, which the next poll of the body reports.
             let _ = respond.send_informational(interim);
         }
         let has_many_headers = head.headers.len() > HEADER_COUNT_MAX;
@@ -120,8 +120,8 @@ impl Stream {
         self.exchange.serve(stream, request.map(Bytes::from), names, events);
     }
 
-    /// Passes `h2` as much of the response as flow control allows. Returns the number of bytes, or `None` without
-    /// progress.
+    /// Passes `h2` as much of the response as flow control allows. Returns the number of bytes, or `None` if there was
+    /// no progress.
     pub fn send(&mut self, stream: u32, events: &mut Vec<Event>) -> Option<usize> {
         let mut sent = None;
         if self.is_finished {

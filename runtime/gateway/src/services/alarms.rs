@@ -34,7 +34,7 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
             let was_raised = call.member(|member| member.usage.alarms.contains(&alarm));
             let (_, reply) = call.execute(ExecutionMode::Write, request(Operation::Alarm { alarm, is_active })).await?;
             only_result(&reply)?;
-            // The answer to a deactivation lists only what has really ended.
+            // The answer to a deactivation lists only alarms that were actually cleared.
             Vec::from_iter((is_active || was_raised).then_some(alarm))
         }
     };
@@ -42,13 +42,14 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
-/// `etcdctl endpoint health` expects the alarm list to fail if writes fail, because in etcd it goes through the log. A
-/// refresh of no leases changes nothing, is allowed by every alarm, and does not wait behind other writes.
+/// `etcdctl endpoint health` expects the alarm list to fail if writes fail, because in etcd it goes through the log. So
+/// this refreshes an empty list of leases, a write that changes nothing, is allowed under every alarm, and does not
+/// wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
     if let Some(text) = call.member(disk_error) {
         return Err(Error::with(Code::Unavailable, text));
     }
-    // A full disk has an alarm, which the client must see.
+    // Skip the check on a full disk: the client must see its alarm rather than an error.
     if call.member(|member| member.storage != Storage::Full) {
         call.execute_urgently(ExecutionMode::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
     }

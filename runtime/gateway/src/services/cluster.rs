@@ -15,7 +15,8 @@ use iosdb_core::{
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
-/// The timeout of a membership change. It is below the 5 s of `etcdctl`, so that the reason of a refusal arrives.
+/// The timeout of a membership change. It is below the 5 s of `etcdctl`, so that the client still learns the reason for
+/// a refusal.
 const CHANGE_TIMEOUT: Span = Span::secs(3);
 /// Minimum time for a change to take effect, even if it was accepted just before the timeout.
 const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
@@ -72,7 +73,7 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
     Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &roster) })
 }
 
-/// The roster of this member.
+/// The cluster's roster as this member knows it.
 async fn roster(call: &Call) -> Result<Roster, Error> {
     match call.ask_node(|tag| ClientRequest::new(tag, Admin::Roster)).await? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
@@ -81,8 +82,8 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
     }
 }
 
-/// Changes the configuration through this member, which forwards the change to the leader. Returns the roster after
-/// that. A refusal is reported only at the timeout, because its cause may be transient: a learner catches up, or
+/// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
+/// roster. A refusal is reported only at the timeout, because its cause may be transient: a learner catches up, or
 /// leadership is transferred.
 async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     if call.member(MemberStatus::is_learner) {
@@ -94,12 +95,13 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
         let error = match before.edited(&edit) {
             Ok(None) if is_current => return Ok(before),
             Ok(None) => {
-                // The leader has not seen the request, and this member may be behind.
+                // The edit seems to change nothing, but the local roster may be stale. Catch up with a read, and check
+                // again.
                 is_current = call.current_revision().await.map(|_| true)?;
                 continue;
             }
             Ok(Some(change)) => {
-                // As in etcd, a cluster of one may get a second member, although it then depends on both.
+                // As in etcd, a cluster of one may get a second member, although the cluster then needs both members.
                 let request =
                     Admin::ChangeMembers { change: Box::new(change.clone()), force: before.voters.len() == 1 };
                 match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
@@ -166,7 +168,8 @@ fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
     roster.voters.iter().chain(new_learners(roster)).map(member).collect()
 }
 
-/// Where clients of etcd reach a member. The `client` address has no TLS, so a cluster with TLS never names it.
+/// The URL at which etcd clients reach a member. The `client` address has no TLS, so a cluster with TLS never
+/// advertises it.
 fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
     let scheme = call.scheme();
     let address = addresses.etcd.as_ref().or(addresses.client.as_ref().filter(|_| scheme == "http"))?;
@@ -190,7 +193,7 @@ fn invalid_peer_address(address: &str, why: &str) -> Error {
     Error::with(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
 }
 
-/// The error for a member that is to be added before it runs.
+/// The error for an attempt to add a member that is not running yet.
 fn not_joined(roster: &Roster, peer: &str) -> Error {
     let id = roster.voters.keys().chain(roster.learners.keys()).max().map_or(0, |last| last.0 + 1);
     let running = roster.voters.get(&roster.node).and_then(|disk| disk.addresses.client.as_deref());

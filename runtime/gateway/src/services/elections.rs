@@ -1,4 +1,4 @@
-//! The service `Election`: leader election for clients without a recipe of their own.
+//! The service `Election`: leader election for clients that do not implement it themselves.
 
 use super::{OperationResult, decode, key_value, locks, only_result, recipes::RecipeDriver, request};
 use crate::{
@@ -30,14 +30,14 @@ pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<Proclaim
     if is_leader { Ok(ProclaimResponse { header: call.header(revision) }) } else { Err(error::NOT_ELECTED) }
 }
 
-/// Resigning from a leadership that is lost is no error.
+/// Gives up the leadership. It is not an error if the leadership is already lost.
 pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse, Error> {
     let leader = resign.leader.ok_or(error::NO_LEADER_KEY)?;
     let (revision, _) = write_as(call, &leader, Operation::delete(&leader.key)).await?;
     Ok(ResignResponse { header: call.header(revision) })
 }
 
-/// Executes an operation if the leader's key still exists. Returns the current revision, and whether it did.
+/// Executes an operation if the leader's key still exists. Returns the current revision, and whether the key existed.
 async fn write_as(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> Result<(Revision, bool), Error> {
     let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
     let transaction = Transaction::default().when(fence.compare()).then(operation);
@@ -46,7 +46,7 @@ async fn write_as(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> 
     Ok((revision, held))
 }
 
-/// The leader that an observer reads next, if there is one.
+/// Waits for the observer's next read, and returns the leader that it found, if any.
 async fn next_leader(call: &Call, observer: &mut RecipeDriver<'_, Observer>) -> Result<Option<LeaderResponse>, Error> {
     let (revision, reply) = observer.next_result().await??;
     let OperationResult::Found(found) = only_result(&reply)? else { return Err(error::UNEXPECTED) };
@@ -58,8 +58,8 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
     next_leader(call, &mut observer).await?.ok_or(error::NO_LEADER_ELECTED)
 }
 
-/// Sends the leader now, and after each change of the leader or its value. Changes in quick succession may be reported
-/// as one.
+/// Sends the current leader, and sends it again after each change of the leader or its value. Changes in quick
+/// succession may be reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
     let request: LeaderRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
     let (mut observer, mut last) = (RecipeDriver::start(call, Observer::of_any_key(&request.name)), None);

@@ -1,6 +1,7 @@
 //! The service `grpc.health.v1.Health`, which load balancers and the probes of Kubernetes call.
 //!
-//! The server as a whole, with the empty name, is serving if `/readyz` succeeds. etcd always answers that it is.
+//! The empty service name stands for the whole server, which is serving if `/readyz` succeeds. etcd, in contrast,
+//! always reports that it is serving.
 
 use super::decode;
 use crate::{

@@ -117,7 +117,7 @@ async fn execute_transaction(
     Ok(TxnResponse { header: call.header(revision), ..response })
 }
 
-/// The revision of the last compaction. Before the first one, etcd has -1.
+/// The revision of the last compaction. Before the first one, it is -1, as in etcd.
 fn compacted(call: &Call) -> i64 {
     call.member(|member| if member.oldest == Revision(0) { -1 } else { member.oldest.0.cast_signed() })
 }

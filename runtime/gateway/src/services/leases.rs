@@ -68,8 +68,8 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
-/// The remaining TTL counts in log time, which stands still while the cluster is idle. So this request goes through the
-/// log, like a write.
+/// The remaining TTL is measured in log time, which stands still while the cluster is idle. So this request goes
+/// through the log, like a write.
 pub async fn time_to_live(call: &Call, show: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
     let operation = Operation::ShowLease { lease: lease(show.id), keys: show.keys };
     let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;

@@ -1,5 +1,5 @@
-//! The service `Lock`: a lock for clients without a recipe of their own. It is mutually exclusive with `etcdctl lock`
-//! and `ios lock`.
+//! The service `Lock`: a lock for clients that do not implement locking themselves. It is mutually exclusive with
+//! `etcdctl lock` and `ios lock`.
 
 use super::{OperationResult, only_result, recipes::RecipeDriver, request};
 use crate::{
@@ -14,7 +14,7 @@ use iosdb_store::{
     recipes::{Contender, ContenderState, Fence},
 };
 
-/// The time to live of a lease that is granted for a client without one.
+/// The time to live of the lease that is granted if the client names no lease.
 const DEFAULT_TTL: Span = Span::secs(60);
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {
@@ -23,10 +23,10 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
     Ok(LockResponse { header: call.header(revision), key: fence.key })
 }
 
-/// Waits until a contender has won. Returns the current revision and its key.
+/// Waits until a contender has won. Returns the current revision and the contender's key.
 ///
-/// Once its key may exist, a request that times out or finds no leader is retried. After an error the client would call
-/// again with the same lease, and the late cleanup of this call could delete the key of the new call.
+/// Once the contender's key may exist, a request that times out or finds no leader is retried. After an error the
+/// client would call again with the same lease, and the late cleanup of this call could delete the key of the new call.
 pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
     let mut driver = RecipeDriver::start(call, contender);
     loop {

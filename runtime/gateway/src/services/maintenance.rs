@@ -76,7 +76,7 @@ pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeade
 /// that have that revision. Also returns the revision itself and the current one.
 async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revision), Error> {
     let mut hash = crc32fast::Hasher::new();
-    // Clients take 0 for a missing hash, and the CRC of empty input is 0.
+    // Hash a constant first: the CRC of empty input is 0, which clients treat as a missing hash.
     hash.update(b"keys");
     let mut from = Bytes::new();
     loop {
@@ -119,8 +119,8 @@ pub async fn hash_kv(call: &Call, of: HashKvRequest) -> Result<HashKvResponse, E
     })
 }
 
-/// Sends a backup: the state of this member, with everything that was acknowledged before the call. Without a
-/// leader it has what this member has applied, which is how the data of a cluster without a quorum is saved.
+/// Sends a backup: the state of this member, with everything that was acknowledged before the call. Without a leader,
+/// the backup has what this member has applied, so data can be saved even from a cluster without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::NO_MESSAGE)?;
     // A member has no snapshot before the first entry of the log.

@@ -74,7 +74,7 @@ pub(crate) fn find(path: &str) -> Option<fn(Call) -> CallFuture> {
     }
 }
 
-/// Why a method is not served.
+/// The error for a method that is not served.
 pub(crate) fn refusal(path: &str) -> Error {
     match path.rsplit_once('/') {
         Some(("/etcdserverpb.Auth", _)) => error::AUTH_NOT_ENABLED,
@@ -119,8 +119,8 @@ fn request(operation: Operation<'_>) -> Bytes {
     encode_list(&[operation]).into()
 }
 
-/// The keys from `key` to `range_end`, in etcd's form: without an end it is one key, and the end `\0` means all keys
-/// from the first on.
+/// The keys from `key` to `range_end`, as etcd defines them: an empty end selects only `key`, and the end `\0` selects
+/// all keys from `key` on.
 fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     match range_end {
         b"" => Keys::One(key),

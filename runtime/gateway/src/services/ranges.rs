@@ -1,10 +1,11 @@
 //! Range reads. etcd returns a range in one response, however long it is.
 //!
 //! The store returns a bounded part and the key to continue from. So a long range is read in pages, all at the revision
-//! of the first one. Its reply also has the number of all keys, which may need a count of its own.
+//! of the first one. The response also has the total number of keys, which may need a separate count operation.
 //!
-//! The store can sort only what fits into one reply. So it sorts ranges with a limit, and others are sorted here. If a
-//! range with a limit does not fit either, it is read again without a limit, sorted here, and then truncated.
+//! The store can sort only what fits into one reply. So the store sorts ranges that have a limit, and the gateway sorts
+//! the others. If a range with a limit does not fit either, it is read again without a limit, sorted here, and then
+//! truncated.
 
 use super::{OperationResult, key_value, keys, only_result};
 use crate::{
@@ -25,7 +26,7 @@ use iosdb_store::{By, Codec as _, Found, Operation, Order, Part, Range};
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadStrategy {
-    /// In one request, because a transaction that writes cannot be continued in the same state.
+    /// In one request, because later pages could not read the same state as a transaction that writes.
     SingleRequest,
     Paged,
     /// In pages without a limit, to be sorted by the gateway.
@@ -44,10 +45,10 @@ impl ReadStrategy {
     /// Number of keys to ask for, `None` for all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::Unsorted)?;
-        // The store bounds its scan, and may stop without knowing whether a key follows. Reading one extra key shows
-        // that.
-        let is_open = self == Self::Paged && order(request) == Order::default();
-        Some(limit + u64::from(is_open || truncates_before_sort(request)))
+        // The store bounds its scan, and may stop without knowing whether a key follows. Asking for one extra key shows
+        // whether there are more.
+        let may_stop_early = self == Self::Paged && order(request) == Order::default();
+        Some(limit + u64::from(may_stop_early || truncates_before_sort(request)))
     }
 
     fn sorts_in_gateway(self, request: &RangeRequest) -> bool {
@@ -70,7 +71,7 @@ pub(super) fn mode(is_serializable: bool) -> ExecutionMode {
     ExecutionMode::Read(if is_serializable { ReadMode::Stale } else { ReadMode::Leader })
 }
 
-/// Appends the operations for a request: one, or two if the keys have to be counted besides.
+/// Appends the operations for a request: one, or two if the keys also have to be counted.
 pub(super) fn push(request: &RangeRequest, strategy: ReadStrategy, out: &mut Vec<u8>) {
     Operation::Range(range(request, strategy, 0)).encode(out);
     if needs_count(request) {
@@ -138,7 +139,7 @@ fn order(request: &RangeRequest) -> Order {
     Order { by, descending: request.sort_order() == SortOrder::Descend }
 }
 
-/// A partial response, with the keys at which it continues.
+/// A partial response, and the keys at which reading and counting continue.
 pub(super) struct PartialRange {
     pub response: RangeResponse,
     strategy: ReadStrategy,
@@ -242,7 +243,7 @@ impl PartialRange {
     }
 }
 
-/// Ties stay in the order of their keys in both directions.
+/// Sorts the pairs. Ties stay in key order, whether the sort is ascending or descending.
 fn sort(order: Order, pairs: &mut [KeyValue]) {
     let compare = |one: &KeyValue, other: &KeyValue| match order.by {
         By::Key => one.key.cmp(&other.key),

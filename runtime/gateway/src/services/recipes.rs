@@ -40,7 +40,7 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         driver
     }
 
-    /// Ends the recipe, and leaves its key to the client.
+    /// Ends the recipe without releasing it, so its key stays for the client.
     pub fn hand_over(mut self) {
         self.releases_on_drop = false;
     }
@@ -55,7 +55,8 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
             while !self.outputs.is_empty() {
                 match self.outputs.remove(0) {
                     RecipeOutput::Submit { request, execution_mode, payload, .. } => {
-                        // If the call ended before the outcome of a write, the key could appear after its deletion.
+                        // Shield writes: if the call ended during a write, the write could create the key after the
+                        // cleanup has deleted it.
                         let (call, execution) = (self.call, self.execute(request, execution_mode, payload));
                         return if execution_mode == ExecutionMode::Write {
                             call.shield(execution).await

@@ -28,7 +28,7 @@ const LIST_MAX: usize = 128;
 /// Returns whether the transaction may both put and delete a key, which etcd accepts in some cases.
 pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     let count = 1 + check_operations(transaction, LIST_MAX)?;
-    // The next check compares each put with each deletion, so there must not be many.
+    // The next check compares each put with each deletion, so limit their number first.
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
@@ -72,7 +72,7 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        // Etcd's check takes the end `\0` for a key, so a deletion without an end conflicts with no put.
+        // Etcd's check treats the end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
         let is_deleted = self.deleted.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
         if self.put.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
     }
@@ -82,8 +82,8 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Refuses a branch that may put one key twice, or a key that it deletes. Only one branch of a nested transaction is
-/// executed, so both may put the same key. As in etcd, a nested transaction may delete what an earlier one puts.
+/// Refuses a branch that may put one key twice, or both put and delete a key. Only one branch of a nested transaction
+/// is executed, so both may put the same key. As in etcd, a nested transaction may delete what an earlier one puts.
 fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     let mut writes = Writes::default();
@@ -157,7 +157,7 @@ fn operations(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec
     let mut out = Vec::new();
     for operation in list {
         match operation.request.as_ref().expect("it was checked") {
-            // Outside of a transaction, etcd takes a negative revision for the current one.
+            // Outside of a transaction, etcd treats a negative revision as the current one.
             Request::RequestRange(range) if range.revision < compacted.min(0) => {
                 Operation::Range(Range { at: Range::NEGATIVE, ..Range::new(Keys::One(&range.key)) }).encode(&mut out);
             }
@@ -170,7 +170,7 @@ fn operations(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec
     out
 }
 
-/// A missing value, or one for another target, counts as 0 or as empty.
+/// Translates a compare for the store. A missing operand, or one for another target, counts as 0 or as empty.
 fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
     let keys = keys(&compare.key, &compare.range_end);
     let fixed = |holds| {
@@ -218,7 +218,7 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
 /// A response whose ranges may not be complete yet.
 pub(super) struct PartialTxn<'a> {
     pub response: TxnResponse,
-    /// Incomplete ranges. The path of each has its index in each of the nested responses.
+    /// Incomplete ranges. Each has a path: its index at each level of the nested responses.
     ranges: Vec<(Vec<usize>, &'a RangeRequest, PartialRange)>,
 }
 
@@ -288,9 +288,8 @@ impl PartialTxn<'_> {
     }
 }
 
-/// Gives each inner response a header with only a revision: that of the state after its operation. So a watch from the
-/// revision after that of a range sees the writes that follow the range. `revision` is the one after the whole
-/// transaction.
+/// Gives each inner response a header that holds only the revision after its operation. So a watch that starts just
+/// after a range's revision sees the writes that follow the range. `revision` is the one after the whole transaction.
 pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();
     collect_headers(response, &mut headers);

@@ -1,8 +1,9 @@
 //! The service `Watch`: many watches share one stream.
 //!
 //! The requests of a stream are answered in their order. A watch without a start revision begins after the current
-//! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and
-//! none that ended before its request. A member without a leader serves watches from its own state, as in etcd.
+//! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and no
+//! write that ended before it requested the watch. A member without a leader serves watches from its own state, as in
+//! etcd.
 //!
 //! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions. A
 //! progress notification for a revision is sent only after every event up to it. If the member refuses a watch
@@ -58,14 +59,14 @@ struct StreamWatch {
     next: Revision,
     /// Bytes of events whose credit is not yet returned to the member.
     consumed: u32,
-    /// The events of revision `next` so far, if it comes in parts. They wait even if the client takes fragments:
-    /// clients expect no message of another watch between two fragments.
+    /// The events of revision `next` so far, if the revision arrives in parts. They are held back even if the client
+    /// accepts fragments: clients expect no message of another watch between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
     fragments: bool,
     /// The member's revision at the time of the pending progress request.
     progress_requested_at: Option<Revision>,
-    /// The answer to that request triggers a progress notification.
+    /// Whether the answer to the pending progress request triggers a progress notification.
     is_notification_due: bool,
 }
 
@@ -76,7 +77,8 @@ struct WatchStream<'c> {
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended: BTreeSet<i64>,
     last: i64,
-    /// A count of received messages, and the current revision as read after their arrival.
+    /// The result of the last read of the current revision, with the number of messages that had arrived before that
+    /// read.
     current: (u64, Revision),
     /// Number of messages handled.
     handled: u64,
@@ -104,7 +106,8 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         let deadline = [stream.retry_at, stream.notify_at].into_iter().flatten().min();
         match call.next_event(deadline).await {
             CallEvent::Message(message) => stream.handle(decode(message)?).await,
-            // Events continue. A client of the JSON gateway, for example, sends all its requests at once.
+            // The watches continue after the client's last message. A client of the JSON gateway, for example, sends
+            // all its requests at once.
             CallEvent::EndOfMessages => {}
             CallEvent::WatchEvents { watch, next, payload } => stream.forward_events(watch, next, &payload).await,
             CallEvent::WatchRefused { watch, refusal } => stream.refused(watch, &refusal).await,
@@ -260,7 +263,7 @@ impl WatchStream<'_> {
         }
         let Some(progress_requested_at) = watch.progress_requested_at else { return };
         if next <= progress_requested_at {
-            // The member has more to read. Without another request, it sends nothing if it finds no events.
+            // The member has not caught up yet. Ask again, because it sends nothing by itself if it finds no events.
             return self.call.add_credit(tag, 0);
         }
         watch.progress_requested_at = None;
@@ -282,7 +285,7 @@ impl WatchStream<'_> {
         watch.take_parts(self.call);
         let with_reason = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
         let last = match refusal {
-            // Etcd names neither a reason nor the current revision.
+            // For a compacted watch, etcd reports neither a reason nor the current revision.
             Refusal::Compacted { oldest } => WatchResponse {
                 header: self.call.header(Revision(0)),
                 compact_revision: oldest.0.cast_signed(),
@@ -334,8 +337,8 @@ impl WatchStream<'_> {
 
     // ---- Progress of the whole stream, on request.
 
-    /// The answer has the watch id -1, and comes when the progress of every watch is known. As in etcd, there is none
-    /// while a watch waits for a revision in the future.
+    /// Handles a progress request for the whole stream. The answer has the watch id -1, and comes when the progress of
+    /// every watch is known. As in etcd, there is no answer while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
         let revision = self.call.member(|member| member.status.revision);
         if self.watches.values().any(|watch| watch.is_future(revision)) {

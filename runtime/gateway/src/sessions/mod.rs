@@ -22,7 +22,7 @@ pub(crate) const DIRECT: ConnectionId = ConnectionId(ConnectionId::FIRST_LOCAL);
 /// Number of connection ids reserved for each session, so that an id identifies its session.
 const CONNECTIONS_PER_SESSION: u64 = 1 << 40;
 const REQUESTS_PER_SESSION: usize = 64;
-/// Sessions besides the one for urgent requests.
+/// Maximum number of sessions, not counting the one for urgent requests.
 const SESSIONS_MAX: usize = 64;
 /// The index of the session for urgent requests.
 const URGENT: usize = 0;
@@ -70,7 +70,7 @@ impl Sessions {
     /// Executes a request at most once. [`Sessions::next_outcome`] returns exactly one outcome for it.
     pub fn submit(&mut self, now: Time, id: RequestId, request: StoreRequest) {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
-        // The first session with room takes it, so that a low load needs few sessions.
+        // Use the first session with room, so that a low load needs few sessions.
         let has_room = |index: &usize| self.pool.get(*index).is_none_or(|it| it.outstanding() < REQUESTS_PER_SESSION);
         let Some(index) = (if is_urgent { Some(URGENT) } else { (1..=SESSIONS_MAX).find(has_room) }) else {
             let why = WhyNotDone::QueueFull { limit: REQUESTS_PER_SESSION * SESSIONS_MAX };
@@ -86,7 +86,7 @@ impl Sessions {
         self.pool[index].step(now, input, &mut self.outbox);
     }
 
-    /// Takes a response of the node on the connection of a session.
+    /// Handles a response from the node on the connection of a session.
     pub fn receive(&mut self, now: Time, connection: ConnectionId, response: ClientResponse) {
         if let Some(index) = self.index_of(connection) {
             self.pool[index].receive(now, response, &mut self.outbox);
@@ -100,7 +100,8 @@ impl Sessions {
         }
     }
 
-    /// The session that uses a connection now. A late response on an earlier connection must be discarded.
+    /// The index of the session that currently uses `connection`. A late response on an earlier connection must be
+    /// discarded.
     fn index_of(&self, connection: ConnectionId) -> Option<usize> {
         let index = (connection.0.checked_sub(DIRECT.0)? / CONNECTIONS_PER_SESSION).checked_sub(1)? as usize;
         self.pool.get(index)?.uses(connection).then_some(index)

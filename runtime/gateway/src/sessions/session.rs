@@ -1,9 +1,9 @@
 //! One session: the client state machine that remote clients use, connected to the node in memory. So retries,
 //! exactly-once execution and the three outcomes of a request hold for clients of etcd too.
 //!
-//! Its only endpoint is the node of this member, so it need not verify the cluster. If another member leads, the node
-//! forwards the requests ([`ConnectionId::is_local`]). Without a leader, or if a forwarded request is lost, the client
-//! retries until the deadline.
+//! The client's only endpoint is the node of this member, so the client need not verify the cluster. If another member
+//! leads, the node forwards the requests ([`ConnectionId::is_local`]). Without a leader, or if a forwarded request is
+//! lost, the client retries until the deadline.
 
 use crate::ids::RequestId;
 use iosdb_core::{
@@ -21,7 +21,7 @@ const CLUSTER: ClusterFacts = ClusterFacts { id: ClusterId(0), members: 1, quoru
 /// The outputs of all sessions.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// In the order in which the node must get them.
+    /// Inputs for the node, in the order in which it must get them.
     pub inputs: Vec<Input>,
     pub outcomes: VecDeque<(RequestId, Outcome)>,
 }
@@ -32,13 +32,13 @@ pub(super) struct Session {
     /// The current or next connection. Each number is used once.
     connection: ConnectionId,
     is_connected: bool,
-    /// Both are empty between steps, and kept to reuse their allocations.
+    /// This buffer and the next are empty between steps, and kept to reuse their allocations.
     inputs: VecDeque<ClientInput>,
     outputs: Vec<ClientOutput>,
 }
 
 impl Session {
-    /// The session registers with the cluster at its first write.
+    /// Creates a session, which registers with the cluster at its first write.
     pub fn new(connection: ConnectionId, seed: u64, now: Time) -> Self {
         let client = Client::new(vec!["this node".to_owned()], ClientOptions::default(), seed, now);
         Self { client, connection, is_connected: false, inputs: VecDeque::new(), outputs: Vec::new() }

@@ -1,4 +1,4 @@
-//! The node learns who has made each call, although calls share sessions.
+//! Tests that the node learns who made each call, although calls share sessions.
 
 use super::{CONNECTION, World, bytes};
 use crate::messages::etcdserverpb::{

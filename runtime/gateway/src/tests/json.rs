@@ -133,7 +133,7 @@ fn errors_have_the_status_of_their_code() {
     assert_eq!(status, 403, "a page of another site");
 }
 
-/// The lines of a body in chunks. Each chunk must have one line, because clients rely on it.
+/// The lines of a chunked body. Each chunk must have one line, because clients rely on it.
 fn lines(mut body: &str) -> Vec<Value> {
     let mut lines = Vec::new();
     while let Some((size, rest)) = body.split_once("\r\n").filter(|(size, _)| *size != "0") {
@@ -177,7 +177,7 @@ fn keep_alive_streams_one_line_per_lease() {
     assert_eq!((status, kept.len()), (200, 2));
     assert_eq!((&kept[0]["result"]["ID"], &kept[0]["result"]["TTL"]), (&json!(id), &json!("60")));
     assert_eq!(kept[1]["result"].get("TTL"), None, "there is no such lease");
-    // The connection takes further requests.
+    // The connection accepts further requests.
     assert_eq!(client.call("/v3/lease/leases", &json!({})), json!({"leases": [{"ID": id}]}));
 }
 

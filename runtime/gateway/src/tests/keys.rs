@@ -26,7 +26,7 @@ fn every_reply_has_the_current_revision_and_a_term() {
     let header = world.range(&all()).unwrap().header.unwrap();
     assert_eq!((header.cluster_id, header.member_id, header.revision, header.raft_term), (5, 1, 1, 2 * 64 + 1));
     assert_eq!((world.put("a", "1"), world.put("b", "1"), world.put("a", "2")), (2, 3, 4));
-    // A read of an old revision has the current one too.
+    // A read at an old revision still reports the current revision in its header.
     let old = world.range(&RangeRequest { revision: 2, ..all() }).unwrap();
     assert_eq!((old.header.unwrap().revision, keys(&old), old.count), (4, vec!["a"], 1));
 }
@@ -91,7 +91,7 @@ fn sort_applies_before_limit() {
 #[test]
 fn large_range_is_read_in_pages() {
     let mut world = World::new();
-    // More bytes than one reply has, and then more keys than one read visits.
+    // First write more bytes than fit into one reply, and then more keys than one read visits.
     (0..5).for_each(|number| _ = world.put(&format!("long{number}"), &"v".repeat(1 << 19)));
     let response = world.range(&all()).unwrap();
     assert_eq!((response.kvs.len(), response.count, response.more), (5, 5, false));

@@ -1,7 +1,8 @@
 //! The requests of an API server of Kubernetes, and the answers that it relies on.
 //!
-//! It creates, changes and deletes an object by a transaction that compares its last revision. It reads lists in pages
-//! of one revision, watches from that revision on, and compacts the history by turns with other API servers.
+//! The API server creates, changes and deletes an object by a transaction that compares its last revision. It reads
+//! lists in pages of one revision, watches from that revision on, and compacts the history taking turns with other API
+//! servers.
 
 use super::{World, bytes, failure, keys::keys};
 use crate::{

@@ -1,4 +1,4 @@
-//! Leases, and the streams that keep them.
+//! Tests of leases and their keep-alive streams.
 
 use super::{World, bytes, failure};
 use crate::{

@@ -1,4 +1,4 @@
-//! Locks and elections for clients without a recipe of their own.
+//! Tests of the services `Lock` and `Election`.
 
 use super::{TestCall, World, bytes, failure};
 use crate::{

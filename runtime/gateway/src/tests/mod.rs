@@ -36,7 +36,7 @@ use std::{
 
 const CONNECTION: ConnectionId = ConnectionId(7);
 
-/// A watch at the member: what it asks for, and the next revision.
+/// A watch at the member: its request, and the next revision.
 struct Watched {
     payload: Bytes,
     next: EventCursor,
@@ -50,14 +50,14 @@ struct World {
     pub leader: Option<NodeId>,
     role: Role,
     roster: Roster,
-    /// Requests of the store stay here while it is `stalled`.
+    /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, Watched>,
     snapshots_asked: u32,
     applied: u64,
     /// Everything that the node has received.
     requests: Vec<(ConnectionId, ClientRequest)>,
-    /// All HTTP requests are readiness checks, and are answered.
+    /// Whether the test world treats all HTTP requests as readiness checks, and answers them.
     checks_readiness: bool,
     client: client::Client,
     /// Maximum bytes delivered at once.
@@ -315,7 +315,7 @@ impl World {
         self.call::<PutResponse>("/etcdserverpb.KV/Put", &request).unwrap().header.unwrap().revision
     }
 
-    /// Executes the requests that are stalled, and lets further ones pass.
+    /// Executes the stalled requests, and stops stalling new ones.
     fn release(&mut self) {
         let stalled = self.stalled.take().expect("requests are stalled");
         stalled.into_iter().for_each(|(connection, request)| self.handle(connection, request));
@@ -357,7 +357,7 @@ impl DerefMut for TestCall {
 }
 
 impl TestCall {
-    /// The next message, if there is one without further events.
+    /// The next message, if one arrives without any further action by the test.
     fn next<R: Message + Default>(&mut self, world: &mut World) -> Option<R> {
         loop {
             world.run();

@@ -1,4 +1,4 @@
-//! Transactions, and what is refused before anything is evaluated.
+//! Tests of transactions, and of the checks that refuse them before evaluation.
 
 use super::{CodeAndText, World, bytes, failure};
 use crate::{
@@ -100,7 +100,7 @@ fn duplicate_key_in_a_branch_is_refused() {
         vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])],
         vec![nested(vec![delete("a", "")], vec![]), put("a")],
     ] {
-        // It is refused even if that branch would not be executed.
+        // The transaction is refused even if the invalid branch would not be executed.
         let never = Compare { key: bytes("a"), target: CompareTarget::Value as i32, ..Default::default() };
         let transaction = TxnRequest { compare: vec![never], success: refused, failure: vec![] };
         assert_eq!(execute(&mut world, &transaction), duplicate, "{transaction:?}");

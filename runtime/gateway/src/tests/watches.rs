@@ -33,7 +33,7 @@ fn ask_for_progress(stream: &mut TestCall) {
     stream.send(&WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) });
 }
 
-/// All responses so far, in short.
+/// A short description of each response so far.
 fn responses(stream: &mut TestCall, world: &mut World) -> Vec<String> {
     std::iter::from_fn(|| stream.next::<WatchResponse>(world)).map(|response| short(&response)).collect()
 }

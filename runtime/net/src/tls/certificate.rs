@@ -1,4 +1,5 @@
-//! The fields of an X.509 certificate (RFC 5280) that `rustls` does not show. It cannot read version 1 at all.
+//! The fields of an X.509 certificate (RFC 5280) that `rustls` does not show. `rustls` cannot read certificates of
+//! version 1 at all.
 
 use der::{
     Decode, Reader, SliceReader,
@@ -7,7 +8,8 @@ use der::{
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 use std::time::Duration;
 
-/// The tags of the optional fields `version` and `extensions`, and of a DNS name and an IP address among the names.
+/// The DER tags of the optional fields `version` and `extensions`, and of DNS names and IP addresses among the
+/// alternative names.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
 const NAMES: [u8; 2] = [0x82, 0x87];
@@ -31,7 +33,7 @@ pub(super) struct Certificate {
     pub is_version_1: bool,
     pub issuer: Vec<u8>,
     pub subject: Vec<u8>,
-    /// The first and the last second of its validity, since 1970.
+    /// The first and the last second of the validity period, as Unix times.
     pub not_before: u64,
     pub not_after: u64,
     /// The encoded `SubjectPublicKeyInfo`.
@@ -46,14 +48,14 @@ pub(super) struct Certificate {
     pub names: Vec<Vec<u8>>,
     pub is_ca: bool,
     pub has_name_constraints: bool,
-    /// `None` allows all.
+    /// The extended key usages. `None` allows all usages.
     usages: Option<Vec<Vec<u8>>>,
 }
 
 /// One value of DER.
 #[derive(Clone, Copy)]
 struct Element<'a> {
-    /// With its tag and length.
+    /// The whole encoded element, including its tag and length.
     whole: &'a [u8],
     content: &'a [u8],
 }
@@ -90,7 +92,7 @@ pub(super) fn date(seconds: u64) -> String {
 }
 
 impl Certificate {
-    /// `None` if it is malformed.
+    /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let [signed, signature_algorithm, signature] = fields(der)?[..] else { return None };
         let all = elements(signed.content)?;
@@ -148,7 +150,7 @@ impl Certificate {
         self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
     }
 
-    /// The common name of its subject. Of several, the last one counts, as in etcd.
+    /// The common name of its subject. If there are several, the last one is used, as in etcd.
     pub fn common_name(&self) -> Option<String> {
         let mut name = None;
         for set in elements(&self.subject)? {
@@ -184,7 +186,7 @@ impl Certificate {
         fitting.any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
     }
 
-    /// Whether `issuer` has signed it by one of the `algorithms`.
+    /// Whether `issuer` has signed this certificate with one of the `algorithms`.
     pub fn is_signed_by(&self, issuer: &Self, algorithms: &[&'static dyn SignatureVerificationAlgorithm]) -> bool {
         let named = algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == self.signature_algorithm);
         self.issuer == issuer.subject && issuer.has_signed(&self.signed, &self.signature, named.copied())

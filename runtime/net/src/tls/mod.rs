@@ -33,7 +33,7 @@ use std::{
 };
 use verify::Verifier;
 
-/// Maximum size of a file: twenty times the bundle of all public authorities.
+/// Maximum size of a file: twenty times the size of the bundle of all public certificate authorities.
 const FILE_MAX: u64 = 4 << 20;
 /// Advice for a key or certificate that cannot be used, and the extra option for a server certificate.
 const HOW_TO_ISSUE: &str = "This makes a good one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
@@ -49,7 +49,7 @@ pub struct TlsFiles {
     pub certificate: PathBuf,
     /// The private key of `etcd_certificate`, in the format PEM.
     pub key: PathBuf,
-    /// Certificates of authorities, in the format PEM. Clients of etcd then need a certificate of one of them.
+    /// Certificates of authorities, in the format PEM. Clients of etcd then need a certificate issued by one of them.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -142,7 +142,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     }
 }
 
-/// Joins a chain of certificates and the text of its private key. Each comes with the path of its file.
+/// Combines a certificate chain with the PEM text of its private key. Each comes with the path of its file.
 fn identity(
     (certificate, chain): (&Path, &[Certificate]),
     (path, text): (&Path, &[u8]),
@@ -178,7 +178,7 @@ fn roots(path: &Path, authorities: &[Certificate]) -> Result<Arc<RootCertStore>,
     Ok(Arc::new(roots))
 }
 
-/// The certificates in a file, at least one.
+/// Parses the certificates in a file. Fails if there is none.
 fn certificates(path: &Path, text: &[u8]) -> Result<Vec<Certificate>, TlsFileError> {
     let damaged = |why: String| file_error(path, format!("has a damaged certificate: {why}"));
     let mut all = Vec::new();

@@ -47,7 +47,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// `None` if the key is damaged, or of a kind that is not supported.
+/// Loads a private key. Returns `None` if the key is damaged, or of an unsupported kind.
 pub(super) fn signing_key(key: PrivateKeyDer<'static>) -> Option<Arc<dyn SigningKey>> {
     let on_p521 = match &key {
         PrivateKeyDer::Pkcs8(key) => SecretKey::from_pkcs8_der(key.secret_pkcs8_der()).ok(),
@@ -67,7 +67,7 @@ struct P521 {
 
 impl SignatureVerificationAlgorithm for P521 {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        // The library refuses a short hash. Zeros before it do not change the number that it stands for.
+        // The library refuses a short hash. Padding it with leading zeros does not change its numeric value.
         let (hash, mut padded) = ((self.hash)(message), FieldBytes::default());
         let zeros = padded.len() - hash.len();
         padded[zeros..].copy_from_slice(&hash);

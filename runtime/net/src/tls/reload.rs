@@ -1,7 +1,7 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
 //! the event loop. New sessions use the new files, and existing sessions continue.
 //!
-//! New files are used only if they add no [defect](Defect) to those of the files in use. At startup there is no
+//! New files are used only if they have no [defect](Defect) that the current files do not have. At startup there is no
 //! fallback, so a defect is only a warning: the member is still needed for the quorum.
 
 use super::{
@@ -43,9 +43,9 @@ pub struct TlsStatus {
     pub valid_from: u64,
     /// Why the files on disk are rejected, if they are.
     pub reload_error: Option<String>,
-    /// Number of reads that found rejected files. It grows until they are corrected.
+    /// Number of reads that found rejected files. It keeps growing until the files are corrected.
     pub reload_failures: u64,
-    /// The extended key usage of the certificate in use allows servers.
+    /// The extended key usage of the certificate in use includes server authentication.
     pub is_for_servers: bool,
     /// Why some clients may fail with the files in use, apart from the dates and the usage of the certificate.
     pub defect: Option<String>,
@@ -89,7 +89,7 @@ impl Certificates {
         Ok(Self { needs_client_certificates, shared, _stop })
     }
 
-    /// The risk of a port with these certificates, if there is any.
+    /// The security warning for a port that does not require client certificates. `None` if it requires them.
     pub fn risk(&self) -> Option<&'static str> {
         let risk = "encrypted, but without etcd_client_ca: anyone who reaches it may use it";
         Some(risk).filter(|_| !self.needs_client_certificates)
@@ -106,7 +106,7 @@ impl Certificates {
     }
 }
 
-/// The reasons for which clients fail with files that can be loaded.
+/// The reasons why clients may fail to connect although the files can be loaded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Defect {
     Dates,

@@ -15,7 +15,7 @@ pub struct Session {
     unsent: Vec<u8>,
     /// The other side has sent something, so it is not a probe that only opens the port.
     has_begun: bool,
-    /// The failure was taken. The other side may still send after that.
+    /// The handshake failure was already reported. The other side may still send after that.
     is_reported: bool,
     /// Why the handshake has failed.
     failure: Option<String>,
@@ -29,7 +29,7 @@ impl Session {
     }
 
     pub(super) fn new(mut connection: Connection) -> Self {
-        // The owner of the pipe bounds its output.
+        // The owner of the pipe limits its output, so `rustls` needs no limit.
         connection.set_buffer_limit(None);
         Self { connection, unsent: Vec::new(), has_begun: false, is_reported: false, failure: None }
     }

@@ -10,7 +10,7 @@ use rcgen::{
 use rustls::{ClientConfig, ClientConnection, pki_types::ServerName};
 use std::{fs, io::Write, time::Duration};
 
-/// An authority, and files with a certificate by it that serves for both sides.
+/// A certificate authority, and files with a certificate that it has issued for both server and client use.
 struct Fixture {
     authority: CertifiedIssuer<'static, KeyPair>,
     _root: tempfile::TempDir,
@@ -134,7 +134,7 @@ fn reloader(fixture: &Fixture) -> Reloader {
     Reloader::new(fixture.files.clone(), Some("localhost:2379"), NOW).unwrap()
 }
 
-/// Reads the files twice, which a change needs to count.
+/// Reads the files twice, because a change takes effect only when two reads agree.
 fn settle(reloader: &mut Reloader, unix: u64) -> TlsStatus {
     (0..2).for_each(|_| reloader.refresh(Time::ZERO, unix));
     reloader.status()

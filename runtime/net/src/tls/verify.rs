@@ -55,7 +55,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding.into())
 }
 
-/// The checks of a certificate that need no issuer.
+/// Performs the checks of a certificate that do not involve its issuer.
 fn check(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
     if let Some(why) = certificate.invalid_at(now.as_secs()) {
         return refuse(why);

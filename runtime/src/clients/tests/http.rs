@@ -4,7 +4,7 @@ use super::*;
 use crate::{VERSION, notes::NoteLog};
 use iosdb_core::{Note, message::ReadMode};
 
-/// Few enough for the open files that a process may have.
+/// The connection limit in these tests. It is low enough for a process's limit of open files.
 const CONNECTIONS: usize = 96;
 
 #[test]
@@ -156,7 +156,7 @@ fn disconnect_is_detected_under_backpressure() {
         if fixture.clients.table.iter().any(|(_, connection)| connection.has_backpressure()) {
             break;
         }
-        // The system may have no room for a while.
+        // The socket buffer may be full for a while.
         let _ = socket.write(&[b'G'; 16 << 10]);
         fixture.turn();
     }

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// Polls before a test fails. Each waits at most ten milliseconds.
+/// Maximum number of polls before a test fails. Each waits at most ten milliseconds.
 const POLLS_MAX: usize = 500;
 
 /// The client side of a follower.

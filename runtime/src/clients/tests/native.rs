@@ -174,7 +174,7 @@ fn unidentified_connections_take_no_memory_from_clients() {
     let mut fixture = Fixture::with(ClientLimits { connections: 100, memory: 16 << 20, ..ClientLimits::default() });
     let mut known = fixture.connect();
     let connection = fixture.identify(&mut known);
-    // Each starts a request and never completes it.
+    // Each client starts a request and never completes it.
     let request =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: vec![0; 1 << 20].into() }));
     let mut unidentified: Vec<TcpStream> = (0..20).map(|_| fixture.connect()).collect();
@@ -227,7 +227,7 @@ fn one_iteration_reads_a_limited_share() {
 #[test]
 fn busy_clients_do_not_starve_others() {
     let mut fixture = Fixture::new(100);
-    // Each sends without pause, and one iteration reads the data of at most four.
+    // Each client sends without pause, and one iteration reads from at most four of them.
     let mut sockets: Vec<TcpStream> = (0..12).map(|_| fixture.connect()).collect();
     let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     let requests =

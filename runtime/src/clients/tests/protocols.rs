@@ -73,7 +73,7 @@ fn one_limit_counts_all_protocols_and_addresses() {
     );
     assert_eq!((fixture.clients.usage().refusals.connections, fixture.inputs.len()), (5, 0));
 
-    // The native connection is idle for longer, but it may wait for a watch.
+    // The native connection has been idle for longer, but it is not evicted, because it may be waiting for a watch.
     fixture.now = fixture.now + Span::secs(2);
     let mut fifth = fixture.connect();
     fixture.turn_until(|_| is_closed(&mut http1));
@@ -91,7 +91,7 @@ fn one_budget_covers_all_protocols() {
             fixture.turn();
         }
     };
-    // Each fits into the budget alone. Whichever holds more is closed.
+    // Either connection alone fits into the budget. The one that holds more memory is closed.
     for (native_bytes, http_bytes) in [(1000 * KIB, 500 * KIB), (250 * KIB, 1200 * KIB)] {
         let mut fixture = Fixture::with(ClientLimits { connections: 9, memory: 1400 * KIB, ..ClientLimits::default() });
         let (mut native, mut http) = (fixture.connect(), fixture.connect());

@@ -24,7 +24,7 @@ fn content(root: &tempfile::TempDir) -> Vec<u8> {
 #[test]
 fn a_created_file_has_its_head_its_length_and_zeros() {
     let (root, files) = fixture();
-    let size = (ZEROS.end() + 10) as u64;
+    let size = (ZERO_PIECE_SIZES.end() + 10) as u64;
     let create = |head: &'static [u8]| DiskAction::Create { file: SEGMENT, size, head: Bytes::from_static(head) };
     assert_eq!(files.perform(&create(b"first head")), DiskResult::Done);
     assert_eq!(files.perform(&create(b"head")), DiskResult::Done);
@@ -91,7 +91,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         files[0].perform(&create);
         let mut expected = content(&root);
         let (mut slots, mut records) = (8192, 65536);
-        // Some end with a block, some span several, and one is longer than a single system call writes.
+        // Some writes end at a block boundary, some span several, and one is longer than a single system call writes.
         for (round, length) in [100, 3996, 4096, 1, 9000, 3287, 5 << 18, 17, 4000, 200].into_iter().enumerate() {
             let bytes = Bytes::from(vec![round as u8 + 1; length]);
             let half = length / 2;
@@ -166,7 +166,7 @@ fn a_write_beyond_the_end_makes_a_file_longer_and_part_of_it_can_be_read() {
 fn a_full_disk_is_reported_and_keeps_no_incomplete_file() {
     let (root, files) = fixture();
     let path = path_of(&root, SEGMENT);
-    // Writes there always fail for lack of space.
+    // Writes to `/dev/full` always fail for lack of space.
     std::os::unix::fs::symlink("/dev/full", &path).unwrap();
     let create = DiskAction::Create { file: SEGMENT, size: 8, head: Bytes::from_static(b"head") };
     assert_eq!(files.perform(&create), DiskResult::Failed(DiskError::Full));
@@ -180,7 +180,7 @@ fn transient_errors_are_retried() {
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
     let health = || files.health().storage(Time::ZERO);
     assert!(matches!(files.attempt(&write), Err(Storage::Gone(_))), "there is no such file");
-    // In place of a file with allocated blocks, a device that is always full.
+    // Replace the file, whose blocks are allocated, with a device that is always full.
     std::os::unix::fs::symlink("/dev/full", path_of(&root, SEGMENT)).unwrap();
     assert_eq!((files.attempt(&write), health()), (Err(Storage::Full), Storage::Full));
     files.perform(&DiskAction::Remove { file: SEGMENT });
@@ -262,6 +262,6 @@ fn a_slow_disk_gets_a_file_of_zeros_over_old_content() {
     };
     files.write_zeros(&mut file, 0..4 << 20, slow_clock).unwrap();
     assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
-    // Two readings for each piece, and all pieces have the smallest size.
+    // The clock is read twice for each piece, and all pieces have the smallest size.
     assert_eq!(readings, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
 }

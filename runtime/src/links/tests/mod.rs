@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-/// Polls before a test fails. Each waits at most ten milliseconds.
+/// Maximum number of polls before a test fails. Each waits at most ten milliseconds.
 const POLLS_MAX: usize = 500;
 
 fn frame<M: Framed>(message: &M) -> Vec<u8> {

@@ -1,11 +1,11 @@
-//! Removes the effects of clients whose operations are not in the history, such as those that use locks.
+//! Removes the effects of clients whose operations are not in the history, such as clients that use locks.
 
 use super::{Answer, Metadata, Outcome};
 
 /// The changes that a history leaves out. They still affect revisions and key counts, which must be corrected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LeftOut {
-    /// The revisions of these changes in ascending order, each with the number of such keys after it.
+    /// The revisions of these changes in ascending order, each with the number of left-out keys that exist after it.
     revisions: Vec<(u64, u64)>,
 }
 

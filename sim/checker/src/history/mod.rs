@@ -120,7 +120,7 @@ pub enum Answer {
     Missing,
     /// Get: the value does not fit into the rest of the reply.
     Omitted,
-    /// Exists. Only our own store reports the revision of the key's latest write.
+    /// Exists: whether the key exists. Only the Ios store reports the revision of the key's latest write.
     Exists {
         there: bool,
         modified: Option<u64>,
@@ -179,7 +179,7 @@ pub enum Outcome {
 /// An operation: verbs that take effect atomically and in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// The client. This does not imply any order, because a client may have several pending operations.
+    /// The client that sent it. Operations of one client are not implicitly ordered: it may have several pending.
     pub process: u64,
     pub request: Vec<Verb>,
     /// Whether the answer may come from any earlier state. The state must have existed.
@@ -253,8 +253,8 @@ impl History {
         self.initial.insert(key, value);
     }
 
-    /// A copy with only the operations `keep`, in ascending order. The outcome of each becomes unknown where `unknown`
-    /// is set.
+    /// A copy with only the operations `keep`, in ascending order. An operation's outcome becomes unknown if its flag
+    /// in `unknown` is set.
     pub fn weakened(&self, keep: &[usize], unknown: &[bool]) -> History {
         let weaken = |(id, unknown): (&usize, &bool)| {
             let operation = self.operations[*id].clone();
@@ -294,7 +294,8 @@ impl History {
     }
 
     /// Merges histories recorded separately, using timestamps of a common clock. Events with the same timestamp count
-    /// as concurrent: beginnings are placed before ends. Removes the traces of the changes that the parts leave out.
+    /// as concurrent: beginnings are placed before ends. Corrects revisions and key counts for the changes in
+    /// `left_out`.
     pub fn merge(parts: Vec<History>, left_out: &LeftOut) -> History {
         let mut events = Vec::new();
         let mut merged = History::new();

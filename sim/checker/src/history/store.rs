@@ -13,7 +13,7 @@ use iosdb_store::{
     BadRequest, Codec, DecodeReplyError, Found, Keys, Operation, Part, Range, Reply, Transaction, check,
 };
 
-/// Encodes a request. The store refuses one that writes a key twice, so no history may contain it.
+/// Encodes a request. The store refuses a request that writes a key twice, so no history may contain such a request.
 pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
     let mut request = Vec::new();
     for verb in verbs {
@@ -44,12 +44,12 @@ pub fn encode_request(verbs: &[Verb]) -> Result<Bytes, BadRequest> {
 }
 
 /// The number of changes up to a revision. A simulated cluster that was restored from a backup begins at an offset that
-/// is a multiple of [`DISTANCE`].
+/// is a multiple of [`RESTORE_GAP`].
 pub fn changes(revision: Revision) -> u64 {
     revision.0.saturating_sub(1) % RESTORE_GAP
 }
 
-/// The outcome of an operation that is done: the reply to this request, at this revision.
+/// Decodes the reply to `request`, answered at `revision`, into the outcome of the operation.
 pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcome, DecodeReplyError> {
     let revision = changes(revision);
     let answers = match Reply::decode(reply)? {

@@ -72,8 +72,8 @@ fn order_part(
 }
 
 /// Merges the orders of the parts. Each operation takes effect as soon as it has begun and its predecessors in its part
-/// have taken effect. This happens before its end, because in the order of a part no ended operation waits for one that
-/// begins later.
+/// have taken effect. That moment is before the operation's end, because a part's order never puts an operation after
+/// one that began after its end.
 fn join(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);

@@ -8,7 +8,8 @@ use super::values::{Interner, Values};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// The space for values in one reply of our store. Histories in which a reply may need more are not decided here.
+/// The space for values in one reply of the Ios store, in bytes. A history whose replies may need more is left
+/// undecided.
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// Stands for a missing key.
 pub const NONE: u32 = u32::MAX;
@@ -20,9 +21,9 @@ pub enum Action<'h> {
     Nothing,
     /// An impossible answer.
     Never,
-    /// Observes this value.
+    /// Observes that the key has this value.
     Is(u32),
-    /// Observes any other value.
+    /// Observes that the key does not have this value.
     IsNot(u32),
     /// Writes this value unconditionally.
     Put(u32),
@@ -43,7 +44,7 @@ pub enum Part<'h> {
     /// Observes this number of keys.
     Count(u64),
     /// Observes exactly these keys within `from..to` with these values ([`NONE`]: any value), and whether `limit` cut
-    /// off others.
+    /// off further keys.
     List { from: u32, to: u32, limit: u32, pairs: Vec<(u32, u32)>, more: bool },
 }
 
@@ -61,9 +62,9 @@ pub struct Op {
     pub writes: bool,
     /// Operations of the same class differ only in their times.
     pub class: u32,
-    /// The key, if the operation only writes one key and observes nothing.
+    /// The key of a blind write: an operation that only writes one key and observes nothing. Otherwise [`NONE`].
     pub blind: u32,
-    /// The key, if the operation only writes one key and leaves nothing of the previous value.
+    /// The key, if the operation only writes one key and completely replaces its value. Otherwise [`NONE`].
     pub resets: u32,
 }
 
@@ -87,7 +88,7 @@ pub struct Component<'h> {
     pub is_register: bool,
 }
 
-/// Divides a history. The error explains why the search cannot decide it.
+/// Divides a history into components. An error explains why the search cannot decide the history.
 pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
     let operations = history.operations();
     let is_relevant = |operation: &Operation| match &operation.outcome {
@@ -397,8 +398,8 @@ impl<'h> Compiler<'_, 'h> {
                 match answer {
                     Answer::Swapped { .. } => Action::Swap(expected, value),
                     Answer::NotSwapped { .. } => Action::IsNot(expected),
-                    // An optional operation can be left out where it would change nothing, so it always counts as a
-                    // swap.
+                    // An operation with an unknown outcome can be left out wherever it would change nothing, so it is
+                    // always treated as a successful swap.
                     Answer::Unrecorded if optional => Action::Swap(expected, value),
                     Answer::Unrecorded => Action::MaybeSwap(expected, value),
                     _ => Action::Never,

@@ -1,10 +1,10 @@
 //! Reduces a history that is not linearizable to a few operations that contradict each other.
 //!
-//! Every step only removes constraints. An operation that changed nothing is left out. One that changed something gets
-//! an unknown outcome, so it may have taken effect at any time after its beginning. If the weaker history is not
-//! linearizable, neither was the original. An unknown write that makes no difference to the remaining operations is
-//! left out too ([`super::unseen`]). The remaining contradiction therefore holds for the whole history, whatever the
-//! other operations do. The naive layer, which shares no code with the search, confirms it.
+//! Every step only removes constraints. An operation that changed nothing is left out. An operation that changed
+//! something gets an unknown outcome, so it may have taken effect at any time after its beginning. If the weaker
+//! history is not linearizable, neither was the original. An unknown write that makes no difference to the remaining
+//! operations is left out too ([`super::unseen`]). The remaining contradiction therefore holds for the whole history,
+//! whatever the other operations do. The naive layer, which shares no code with the search, confirms it.
 //!
 //! The result depends on the order in which operations are removed. Several orders are tried, and the smallest result
 //! is used.
@@ -17,9 +17,9 @@ use super::{
 };
 use crate::history::{Answer, History, Operation, Outcome};
 
-/// The budget of one attempt, in steps of a search.
+/// The budget of one attempt, in search steps.
 const STEPS_MAX: u64 = 20_000;
-/// The budget of all attempts together, in operations converted.
+/// The budget of all attempts together, measured in operations processed.
 const WORK_MAX: usize = 1_000_000;
 /// The maximum number of states for the naive layer.
 const STATES_MAX: usize = 20_000;

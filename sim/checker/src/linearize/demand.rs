@@ -1,31 +1,30 @@
-//! Counts which values are still needed by observers, and which can still be written.
+//! Counts, for each value, the operations that still need to observe it and the operations that can still write it.
 
 use super::{
     component::{Action, Component, NONE, Part},
     values::Values,
 };
 
-/// If appends can turn a written value into more observed values than this, it counts as a source of all values.
+/// If appends can turn a written value into more than this many observed values, the write counts as a source of all
+/// values.
 const REACH_MAX: u32 = 64;
 
-/// Counts for each value, over all operations that have not taken effect, whether or not they have begun.
+/// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
-    /// Operations that must observe it and certainly take effect.
+    /// For each value: the operations that must observe it and are certain to take effect.
     pub hard: Vec<u32>,
-    /// All operations that must observe it to have an effect.
+    /// For each value: all operations that must observe it to have an effect.
     pub soft: Vec<u32>,
-    /// Operations that can write it, or a value from which appends can produce it.
+    /// For each value: the operations that can write it, or can write a value from which appends produce it.
     pub supply: Vec<u32>,
-    /// The latest event at which an operation that must observe it begins.
+    /// For each value: the latest begin event of an operation that must observe it and is certain to take effect.
     pub latest: Vec<u64>,
     /// For each key: operations that can produce any value.
     wildcards: Vec<u32>,
-    /// For each operation: where its observed values begin in `values`, then its written values, then its keys in
-    /// `wildcards`.
+    /// For each operation: the offsets in `values` of its observed values, its written values, and its wildcard keys.
     ranges: Vec<[u32; 3]>,
     values: Vec<u32>,
-    /// Sorted by value and deadline: operations that must observe it and certainly take effect, with the event of their
-    /// beginning.
+    /// (value, deadline, operation) for each operation that must observe a value and is certain to take effect, sorted.
     lists: Vec<(u32, u64, u32)>,
     is_register: bool,
     appends: bool,
@@ -152,8 +151,8 @@ impl Demand {
         (end..next).for_each(|position| step(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
-    /// An operation that certainly takes effect may have done so silently, so it no longer needs to observe a value.
-    /// With `excused` false this is undone.
+    /// Records that an operation with a known outcome may have taken effect silently, so it no longer needs to observe
+    /// a value. Passing `excused` as false undoes this.
     pub fn excuse(&mut self, op: usize, excused: bool) {
         let [begin, middle, _] = self.ranges[op];
         for position in begin..middle {

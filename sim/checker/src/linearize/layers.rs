@@ -1,5 +1,5 @@
-//! Compares every layer with the naive one on small random histories without revisions, of every model: linearizable
-//! ones, and the same ones falsified. Runs 20,000 histories, or the number in `IOS_HISTORIES`.
+//! Compares every layer with the naive one on small random histories without revisions, for every model. It uses
+//! linearizable histories and corrupted copies of them. Runs 20,000 histories, or the number in `IOS_HISTORIES`.
 
 use super::{
     blackbox::{self, Method, OrderError},
@@ -152,8 +152,8 @@ fn compare(history: &History, executed: &[usize], falsified: bool, tally: &mut T
     tally.illegal += u32::from(!legal);
 }
 
-/// Checks that left out writes make no difference: a history with some unknown outcomes gets the same verdict without
-/// the writes that nobody can observe.
+/// Checks that leaving out unobservable writes makes no difference: a history with some unknown outcomes gets the same
+/// verdict without those writes.
 #[test]
 fn removing_unobservable_writes_keeps_the_verdict() {
     use super::{contradiction::Inclusion, unseen::leave_out_unseen};

@@ -53,8 +53,8 @@ use std::{collections::BTreeSet, fmt};
 /// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Linearizable. Replaying this order of operations, given by their numbers, reproduces all answers. Missing
-    /// operations never took effect.
+    /// Linearizable. Replaying this order of operations, given by their numbers, reproduces all answers. Operations not
+    /// in the order never took effect.
     Ok {
         layer: Layer,
         order: Vec<usize>,
@@ -81,7 +81,7 @@ pub enum Layer {
 /// Operations that cannot be ordered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Illegal {
-    /// A few operations, by their numbers, that contradict each other.
+    /// The numbers of a few operations that contradict each other.
     pub operations: Vec<usize>,
     /// The reason in one sentence.
     pub why: String,
@@ -151,7 +151,7 @@ pub fn narrow(history: &History, illegal: Illegal) -> Illegal {
     }
 }
 
-/// Checks a history without reducing a contradiction: it only names the point beyond which there is no order.
+/// Checks a history without reducing a contradiction. A rejection only names the point beyond which no order exists.
 pub fn decide(history: &History) -> Verdict {
     let undecided = match revision::order(history) {
         Ok(order) => return certified(history, Layer::Revision, order),
@@ -248,7 +248,7 @@ pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     }
 }
 
-/// The reason for a contradiction in time.
+/// The explanation given when an order violates real time.
 const AFTER_ITS_END: &str = "the second took effect after the first, yet ended before the first began";
 
 /// Executes operations on the model and compares the answers.
@@ -309,7 +309,7 @@ impl<'a> Replay<'a> {
 }
 
 impl Mismatch {
-    /// Names the operation and the latest earlier operations that wrote the keys it touches.
+    /// Builds a contradiction from the mismatched operation and the latest earlier operations that wrote its keys.
     fn explain(&self, history: &History, before: &[usize]) -> Illegal {
         let operations = history.operations();
         let mut keys: BTreeSet<_> = operations[self.id].request.iter().filter_map(Verb::key).collect();

@@ -58,7 +58,7 @@ impl Store {
         }
     }
 
-    /// Undoes changes until `undo` has the given length, and restores the revision of that time.
+    /// Undoes changes until `undo` has the given length, and restores the given revision.
     pub fn revert(&mut self, undo: &mut Vec<Change>, length: usize, revision: u64) {
         for Change { key, before } in undo.drain(length..).rev() {
             match before {

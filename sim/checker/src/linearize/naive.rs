@@ -63,7 +63,7 @@ struct Search<'a> {
     candidates: Vec<usize>,
     /// The maximum number of visited states.
     states_max: usize,
-    /// Operations in effect, as bits over `candidates`, and the resulting state of the store.
+    /// Visited states: the operations in effect, as a bit set over `candidates`, and the resulting store.
     visited: BTreeSet<(u32, Store)>,
     order: Vec<usize>,
     /// The longest order that could be replayed.

@@ -1,10 +1,10 @@
 //! Orders operations by revision: every answer contains the revision at which the operation took effect.
 //!
-//! A request that changed something has a revision of its own. Operations that changed nothing saw the state at their
-//! revision; they commute, so between two changes they are ordered by their beginning. The only open question is which
-//! writes with unknown outcomes created the revisions that no answer claims. If an answer names such a revision as the
-//! latest write of a key, only a request that writes this key can have created it, and only with the right value if
-//! that is known. The remaining possibilities are searched depth first, with a budget.
+//! A request that changed something has its own revision. Operations that changed nothing saw the state at their
+//! revision; they commute, so between two changes they are ordered by their beginning. What remains are *gaps*:
+//! revisions that no answer claims to have created. Each gap must be filled by a write with an unknown outcome. If an
+//! answer names a gap as the latest write of a key, the filler must write that key, and must write the observed value
+//! if one is known. The remaining possibilities are searched depth first, with a budget.
 //!
 //! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
 
@@ -12,9 +12,9 @@ use super::{AFTER_ITS_END, Illegal, Layer, Mismatch, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// Maximum number of operations executed for each one in the history, while unknown outcomes are tried.
+/// The budget for trying unknown writes: this many executed operations per operation in the history.
 const STEPS_PER_OPERATION: u64 = 64;
-/// The number of operations that may always be executed.
+/// The minimum budget in executed operations, for short histories.
 const STEPS_MIN: u64 = 100_000;
 
 /// The reason why no order was found.
@@ -37,7 +37,7 @@ pub fn order(history: &History) -> Result<Vec<usize>, OrderError> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Known(usize),
-    /// An unknown request that created this revision.
+    /// A revision that no answer claims, so a request with an unknown outcome created it.
     Gap(u64),
 }
 
@@ -108,7 +108,7 @@ fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     Ok(())
 }
 
-/// Evidence about a gap: the keys whose latest write it was, with the value if it is known.
+/// What answers reveal about a gap: the keys that it wrote, each with its value if that is known.
 type Evidence<'a> = Vec<(&'a Data, Option<&'a Data>)>;
 
 struct Search<'a> {
@@ -119,7 +119,7 @@ struct Search<'a> {
     used: Vec<bool>,
     order: Vec<usize>,
     open: Vec<Choice>,
-    /// The contradiction at the latest position.
+    /// The contradiction that was found farthest into the order, with its position.
     farthest: Option<(usize, Illegal)>,
 }
 
@@ -237,7 +237,7 @@ impl<'a> Search<'a> {
         mismatch.explain(self.replay.history, &self.order)
     }
 
-    /// Keeps the contradiction at the latest position, which is the best hint if no order is found.
+    /// Keeps the contradiction that is farthest into the order. It is the best explanation if no order is found.
     fn contradiction(&mut self, at: usize, illegal: impl FnOnce(&Self) -> Illegal) {
         if self.farthest.as_ref().is_none_or(|(farthest, _)| at > *farthest) {
             self.farthest = Some((at, illegal(self)));
@@ -278,7 +278,7 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
             (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
-    // Without evidence, operations that fit no other gap are the better guess.
+    // For a gap without evidence, first try the operations that no gap with evidence could use.
     let mut wanted = vec![false; operations.len()];
     for (_, ids) in fillers.iter().filter(|(revision, _)| !gaps[*revision].1.is_empty()) {
         ids.iter().for_each(|id| wanted[*id] = true);
@@ -289,7 +289,7 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
     fillers
 }
 
-/// Reports which revisions the answers of an operation name as writes of which keys.
+/// Calls `report` for each write that the operation's answers reveal, with its revision, key and value (if known).
 fn collect<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, Option<&'a Data>)) {
     let Outcome::Done { answers, .. } = &operation.outcome else { return };
     for (verb, answer) in operation.request.iter().zip(answers) {

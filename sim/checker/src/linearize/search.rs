@@ -1,9 +1,9 @@
 //! The general search: just-in-time linearization (Lowe 2017), depth first.
 //!
 //! Events are processed in order. A choice is only needed when an operation ends that has not taken effect yet: pending
-//! operations then take effect, one after the other, until it has. Visited search states are stored as (event, state of
-//! the keys, pending operations in effect). The following rules reduce the number of choices; each is justified where
-//! it is applied:
+//! operations then take effect one by one, until the ending operation is among them. Visited search states are stored
+//! as (event, state of the keys, pending operations in effect). The following rules reduce the number of choices; each
+//! is justified where it is applied:
 //!
 //! - *Observers are eager.* A pending operation that fits the current state without changing it takes effect at once.
 //! - *Absorbed writes are decided late.* A blind write that was pending when its key was overwritten may have taken
@@ -52,7 +52,7 @@ enum UndoEntry {
     Silent(u32),
 }
 
-/// A choice that may be revised.
+/// A choice that the search can backtrack to.
 struct ChoicePoint {
     event: usize,
     state: u32,
@@ -77,16 +77,16 @@ pub struct Search<'c, 'h> {
     writers: Vec<u64>,
     taken: Vec<u64>,
     silent: Vec<u64>,
-    /// Slots of operations that certainly take effect.
+    /// Slots of operations with a known outcome, which must take effect.
     known: Vec<u64>,
     /// Whether there is a single key with only reads, puts and swaps. A put then removes every trace of earlier
     /// operations.
     is_simple: bool,
     /// Whether any operation observes that a value differs from another one, or counts keys whatever their values.
     observes_inequality: bool,
-    /// Whether any writer requires more than one particular value.
+    /// Whether any writer has a precondition more complex than one particular value.
     has_complex_writers: bool,
-    /// A hash of the pending operations that certainly take effect and have done so.
+    /// A hash of the pending operations with a known outcome that have already taken effect.
     hash: u64,
     demand: Demand,
     log: Vec<UndoEntry>,
@@ -104,7 +104,7 @@ pub struct Search<'c, 'h> {
 const END: u32 = 1 << 31;
 
 impl<'c, 'h> Search<'c, 'h> {
-    /// Searches an order for one component.
+    /// Searches for an order of one component.
     pub fn run(component: &'c mut Component<'h>, budget: u64) -> SearchResult {
         let never =
             |op: &Op| component.parts[op.parts.0 as usize..op.parts.1 as usize].contains(&Part::Key(0, Action::Never));
@@ -227,8 +227,8 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Handles an operation that fits the current state without changing it. If it can never change anything, it takes
-    /// effect, which affects no other operation. If it could change another state, it may have taken effect here, and
-    /// can end silently later.
+    /// effect, which affects no other operation. If it could change a different state, it is marked as silent: it may
+    /// have taken effect here, and that is decided when it ends.
     fn handle_no_op(&mut self, op: usize) {
         if !self.component.ops[op].writes {
             self.take(op);
@@ -288,14 +288,14 @@ impl<'c, 'h> Search<'c, 'h> {
                     continue;
                 }
                 let &Op { deadline, class, blind, .. } = &self.component.ops[op];
-                // A write whose value nobody needs can wait, unless it affects other operations. If it must take
-                // effect, it can only wait to be absorbed.
+                // A write whose value nobody needs can be postponed, unless it affects other operations. A write with a
+                // known outcome is postponed only if a later write can absorb it.
                 let can_wait = op != ending && (deadline == u64::MAX || blind != NONE && self.is_simple);
                 if can_wait && !absorbs && !self.is_wanted(state, next) {
                     continue;
                 }
                 // Of equal operations, the one with the earlier deadline goes first: the others can do the same later.
-                // An operation that may end silently does not equal one that may not.
+                // Operations count as equal only if both or neither may end silently.
                 let class = class as usize * 2 + is_silent as usize;
                 let (stamp, at) = self.stamps[class];
                 if stamp == self.stamp {
@@ -353,7 +353,8 @@ impl<'c, 'h> Search<'c, 'h> {
                     return true;
                 }
             }
-            // The value that a writer of a single key requires counts as needed already, unless it accepts any value.
+            // A writer that requires one specific value is already covered by the demand counts. Only complex writers
+            // are checked here.
             let mut untaken = if self.has_complex_writers { self.writers[word] & !self.taken[word] } else { 0 };
             while let Some(bit) = pop(&mut untaken) {
                 let op = self.owner[word * 64 + bit] as usize;
@@ -367,9 +368,9 @@ impl<'c, 'h> Search<'c, 'h> {
         false
     }
 
-    /// The priority of a candidate. The first candidate to try is the only operation that can produce a value whose
-    /// observers have all begun, because its value can then be finished at once. Otherwise the earliest deadline of an
-    /// observer decides.
+    /// The priority of a candidate; lower values are tried first. The best candidate is the only remaining producer of
+    /// a value whose observers have all begun, because they can then all take effect at once. Otherwise the earliest
+    /// deadline of an observer decides.
     fn priority(&self, op: usize, from: u32, to: u32, now: u64) -> u64 {
         let mut priority = self.component.ops[op].deadline;
         if self.component.values.appends() {

@@ -1,20 +1,20 @@
 //! Finds writes with unknown outcomes that make no difference, so that they can be left out of a contradiction.
 //!
-//! Consider an order that explains a history with the fewest unknown writes. Each of them is then *used*: before the
-//! key is written again, some operation observes the written value, or observes that the value is not another one.
-//! Therefore a write can be left out in three cases: nobody uses its value; it begins after every possible user has
-//! ended; or there are already as many equal writes, begun no later, as there are uses. Each use needs only one write,
-//! and writes that began earlier can replace later ones.
+//! Consider an order that explains a history with the fewest unknown writes. Each of these writes is then *used*:
+//! before the key is written again, some operation observes the written value, or observes that the key differs from
+//! some other value. Therefore a write can be left out in three cases: nobody uses its value; it begins after every
+//! possible user has ended; or enough equal writes began no later to cover all uses. Each use needs only one write, and
+//! a write that began earlier can replace a later one.
 //!
 //! This covers keys that are read, written and swapped, with one verb in each operation. For keys with appends, it
-//! leaves out each append whose value is part of no observed value, and each put whose value begins no observed value.
-//! Other keys are not changed, unless nobody observes them at all.
+//! leaves out each append whose bytes occur in no observed value, and each put whose value is not a prefix of any
+//! observed value. Other keys are not changed, unless nobody observes them at all.
 
 use super::contradiction::Inclusion;
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Values above this length are not searched.
+/// Values longer than this many bytes are not searched for appended parts.
 const SEARCHED_BYTES_MAX: usize = 1 << 12;
 
 /// The observation and the effect of an operation on one key.
@@ -23,7 +23,7 @@ struct Access<'h> {
     unknown: bool,
     began: u64,
     deadline: u64,
-    /// The observed value; with `denies`, the value that was found to be different.
+    /// The observed value. If `denies` is set, the operation observed that the key does not have this value.
     observes: Option<Option<&'h Data>>,
     denies: bool,
     writes: Option<&'h Data>,
@@ -101,7 +101,7 @@ impl<'h> Key<'h> {
         // The accesses are sorted by their beginning.
         self.accesses.retain(|access| {
             let Some(value) = access.writes.filter(|_| access.unknown) else { return true };
-            // Values that nobody names are equivalent: each is simply another value.
+            // Values that no operation mentions are interchangeable, so they are counted together.
             let value = Some(value).filter(|value| named.contains(&Some(value)));
             let last = value.map_or(denied_until, |value| until.get(&Some(value)).copied().unwrap_or(denied_until));
             let uses_max = denied + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
@@ -116,8 +116,8 @@ impl<'h> Key<'h> {
         self.accesses.len() < before
     }
 
-    /// For each value: the latest event until which it may be used, directly or by an unknown swap to another value
-    /// that is used.
+    /// For each value: the last event at which it may be used, either directly or by an unknown swap that turns it into
+    /// another used value.
     fn until(&self, denied_until: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut until: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {

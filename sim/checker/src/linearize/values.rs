@@ -69,7 +69,7 @@ fn hash(space: u32, bytes: &[u8]) -> u64 {
     }
 }
 
-/// A common prefix: exactly the strings `from..to` of a key begin with the same `length` bytes.
+/// A prefix of observed values: exactly the key's sorted values `from..to` share these first `length` bytes.
 #[derive(Clone, Copy)]
 struct Node {
     key: u32,
@@ -112,7 +112,7 @@ impl<'a> Values<'a> {
         self.observed.intern(key, value);
     }
 
-    /// Completes the observed values of a component with appends.
+    /// Sorts and numbers the observed values, once all are added. Only for a component with appends.
     pub fn sort(&mut self) {
         self.appends = true;
         self.sorted = vec![Vec::new(); self.keys as usize];

@@ -13,7 +13,7 @@ pub struct Visited {
     width: usize,
     /// For each state: event and key state, operations in effect, and operations that may end silently.
     pub words: Vec<u64>,
-    /// For each state: the previous one with the same hash, and the hash.
+    /// For each state: the previous state in its hash chain, and its own hash.
     chain: Vec<(u32, u64)>,
     table: Vec<u32>,
 }
@@ -24,9 +24,8 @@ impl Visited {
         Self { width, words: Vec::new(), chain: Vec::new(), table: vec![NONE; 64] }
     }
 
-    /// Whether an equal or better state was visited; if not, stores this one. The sets contain the operations in
-    /// effect, those that may end silently, and those that certainly take effect. `hash` covers the certain operations
-    /// in effect.
+    /// Whether an equal or better state was visited; if not, stores this one. `sets` contains the operations in effect,
+    /// those that may end silently, and those with a known outcome. `hash` covers the known operations in effect.
     pub fn check_and_insert(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
         let position = (event as u64) << 32 | u64::from(state);
@@ -46,8 +45,8 @@ impl Visited {
         false
     }
 
-    /// Whether the stored state has the same certain operations in effect, no other operation in effect that the new
-    /// one lacks, and at least the same operations that may end silently.
+    /// Whether the stored state dominates the new one: it has the same known operations in effect, has used only
+    /// unknown operations that the new state has used too, and lets at least the same operations end silently.
     fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.width;
         let words = &self.words[at as usize * size..][..size];

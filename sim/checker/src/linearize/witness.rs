@@ -14,7 +14,7 @@ pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
     let mut reads = unlogged(history, executed).into_iter().peekable();
     let mut replay = Replay::new(history);
     let mut order = Vec::with_capacity(operations.len());
-    // Where the operations since the latest change begin in `order`.
+    // The index in `order` of the first operation after the latest change.
     let mut group = 0;
     let by_begin = |id: &usize| operations[*id].earliest();
     for &id in executed {
@@ -33,7 +33,7 @@ pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
     order
 }
 
-/// The operations that are done and were not executed through the log, each after the revision that it saw, sorted.
+/// The completed operations that did not go through the log, as sorted pairs of (observed revision, operation).
 fn unlogged(history: &History, executed: &[usize]) -> Vec<(u64, usize)> {
     let mut logged = vec![false; history.operations().len()];
     executed.iter().for_each(|id| logged[*id] = true);

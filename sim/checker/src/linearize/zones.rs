@@ -1,10 +1,10 @@
 //! A polynomial check for a single key with unique values, after Gibbons and Korach, *Testing shared memories* (1997).
 //!
-//! A write and the reads of its value form a cluster, because no other write can come between them. A cluster extends
-//! from its first end to its last beginning. If the end comes first, this is a *forward* zone, during which the key
-//! holds the value. Otherwise it is a *backward* zone, and the whole cluster fits into any moment of it. An order
-//! exists if and only if no read ends before its write begins, no two forward zones overlap, and no backward zone lies
-//! within a forward one.
+//! A write and the reads of its value form a cluster, because no other write can come between them. The cluster's
+//! *zone* is the interval between the earliest end and the latest beginning of its operations. If the end comes first,
+//! this is a *forward* zone, during which the key holds the value. Otherwise it is a *backward* zone, and the whole
+//! cluster fits into any moment of it. An order exists if and only if no read ends before its write begins, no two
+//! forward zones overlap, and no backward zone lies within a forward one.
 //!
 //! A write with an unknown outcome never ends. If nobody observed its value, it is ignored.
 
@@ -58,7 +58,7 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
             return contradict(pair[0], pair[1]);
         }
     }
-    // The initial value comes before everything that begins with the first event.
+    // The initial value sorts first, even before operations that begin at the first event.
     let start = |cluster: &Cluster| if cluster.write == NONE { 0 } else { cluster.first_end + 1 };
     let mut sorted: Vec<((u64, u8, u64), &Cluster)> =
         forward.iter().map(|cluster| ((start(cluster), 0, 0), *cluster)).collect();

@@ -45,8 +45,9 @@ kinds! {
         Probe ProbeAck ForwardChange ChangeAnswer
     };
     ForwardOutcome { Placed Refused Overloaded Received };
-    // Members of simulated clusters have the same configuration and compatible programs, and an empty disk starts only
-    // where it may join. A disk that joins before its predecessor has timed out is refused as `Taken`, which is rare.
+    // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
+    // an empty disk is started only where it may join. `Taken` is possible but rare: it refuses a disk that joins
+    // before its predecessor has timed out.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     Body { Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock };
@@ -65,13 +66,13 @@ kinds! {
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };
-    // A member learns from its journal only in the rarest case.
+    // It is too rare for a member to learn of a commit from its own journal, so that variant is not required.
     Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased
     } never { Stranger Impostor OutOfRange UnknownOp };
-    // A leader stops for a divergent state only if no majority can agree with it.
+    // A leader stops because of divergent state only if no majority can agree with its state.
     Fault { Disk Refused Removed } never { Divergence State };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Thrifty { Off On Auto };
@@ -93,7 +94,7 @@ const fn count(enums: usize) -> usize {
 /// Number of variants that must occur.
 pub const COUNT: usize = count(TABLE.len());
 
-/// The names of these variants, in the order of their numbers.
+/// The names of the variants that must occur, in the order of their numbers.
 pub fn names() -> impl Iterator<Item = String> {
     TABLE.iter().flat_map(|(name, variants)| variants.iter().map(move |variant| format!("{name}::{variant}")))
 }

@@ -11,7 +11,7 @@ pub const CLUSTER: Limits = &[
     // With a window of 512, promises and fetches come in pieces.
     ("window", &["1", "512"]),
     ("clients", &["1", "16"]),
-    // Only the latest revision is remembered, or all of them.
+    // The history keeps either only the latest revision, or all revisions.
     ("history_bytes", &["1", "268435456"]),
     ("max_batch", &["1", "1048576"]),
     ("max_batch_bytes", &["1", "16777216"]),
@@ -28,7 +28,7 @@ pub const CLUSTER: Limits = &[
 pub const WORKLOAD: Limits = &[
     ("keys", &["1", "200"]),
     ("in_flight", &["1", "64"]),
-    // Larger than a journal block, and than every threshold below which a payload is copied.
+    // The large value exceeds a journal block, and every size threshold below which a payload is copied.
     ("value", &["1", "5000"]),
     ("watches", &["0", "8"]),
     ("lockers", &["0", "16"]),
@@ -38,9 +38,9 @@ pub const WORKLOAD: Limits = &[
 const NODES: [u8; 8] = [1, 2, 3, 4, 5, 6, 7, NODES_MAX];
 
 /// Number of limits.
-pub const COUNT: usize = NODES.len() + ends(CLUSTER) + ends(WORKLOAD);
+pub const COUNT: usize = NODES.len() + value_count(CLUSTER) + value_count(WORKLOAD);
 
-const fn ends(limits: Limits) -> usize {
+const fn value_count(limits: Limits) -> usize {
     let (mut sum, mut row) = (0, 0);
     while row < limits.len() {
         sum += limits[row].1.len();
@@ -53,7 +53,7 @@ fn pairs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
     limits.iter().flat_map(|(key, ends)| ends.iter().map(move |end| (*key, *end)))
 }
 
-/// The limits in words, in the order of their numbers.
+/// The names of the limits, in the order of their numbers.
 pub fn names() -> impl Iterator<Item = String> {
     let settings = pairs(CLUSTER).chain(pairs(WORKLOAD)).map(|(key, end)| format!("{key}={end}"));
     NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)

@@ -1,8 +1,8 @@
 //! Coverage goals of a campaign. A case that no run reaches is untested, however many seeds pass.
 //!
-//! There are situations, marked by `sometimes!` where they are detected; the variants of messages and options
-//! ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach each, and `sim covers`
-//! fails if a goal or a counter is never reached.
+//! There are three kinds of goals: situations, marked by `sometimes!` where they are detected; the variants of messages
+//! and options ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach each goal,
+//! and `sim covers` fails if a goal or a counter is never reached.
 //!
 //! Situations that a few thousand seeds reach only with luck are not listed, because a CI gate must not depend on luck.
 
@@ -50,18 +50,18 @@ marks! {
     HoleFilled = "hole_filled",
     /// A leader has a full window of batches that are not executed.
     WindowFull = "window_full",
-    /// A member defers the execution of a large batch until its pending messages and writes are out.
+    /// A member defers executing a large batch until its pending messages and writes have been issued.
     ExecutesLater = "executes_later",
     /// A leader repairs damaged records on its own disk from its peers.
     LeaderRepaired = "leader_repaired",
     /// A batch replaces a different one that an earlier view had stored on the same disk.
     Overwritten = "overwritten",
-    /// Members have stored batches of three views at one index, and then an `Accept` or `Accepted` of an earlier one of
-    /// these views arrives there.
+    /// Members have stored batches of three views at one index. Then an `Accept` or `Accepted` for that index arrives
+    /// from one of the two earlier views.
     LateAfterThreeViews = "late_after_three_views",
     /// A member finds both corrupt records and unidentified losses in one recovery.
     RottenAndLost = "rotten_and_lost",
-    /// A disk is damaged while the rest of the core needs a member that has repaired itself.
+    /// A disk is damaged while the other stable members depend on a member that has repaired itself.
     RepairedCopyCounts = "repaired_copy_counts",
     /// The newest record on a disk with eager seals is damaged.
     NewestRecordRots = "newest_record_rots",
@@ -85,7 +85,7 @@ marks! {
     NobodyRuns = "nobody_runs",
     /// A paused leader resumes when another member leads a higher view.
     DeposedLeaderWakes = "deposed_leader_wakes",
-    /// The core heals while the leader is outside it.
+    /// The stable members heal while the leader is not one of them.
     LeaderOutsideCore = "leader_outside_core",
     /// A client learns that there is no leader.
     RefusedNoLeader = "refused_no_leader",
@@ -101,16 +101,16 @@ marks! {
     TransferToStateless = "transfer_to_stateless",
     /// A leader is asked to hand over while it has open proposals that no phase 2 quorum can store.
     TransferWithoutQuorum = "transfer_without_quorum",
-    /// A successor leads while the old leader, whose lease would not be over yet, is paused or cannot hear it.
+    /// A successor leads while the old leader is paused or cannot hear it, and the old lease would still run.
     TransferFromSilenced = "transfer_from_silenced",
-    /// Faults continue, but a healthy core has been undisturbed long enough to be required to answer, and it serves a
-    /// client.
+    /// While faults continue, the stable members serve a client, after being undisturbed long enough that they are
+    /// required to answer.
     ServedBesideFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
     /// A disk that has joined in place of a lost one enters an epoch in which it votes.
     NewDiskVotes = "new_disk_votes",
-    /// A cluster is rebuilt from a part of its disks, which contains a phase 1 quorum.
+    /// A cluster is rebuilt from a subset of its disks that contains a phase 1 quorum.
     Rebuilt = "rebuilt",
     /// A member that was removed stops.
     MemberLeft = "member_left",
@@ -230,7 +230,7 @@ impl CoverageCounts {
         }
     }
 
-    /// Every name with its number of runs.
+    /// The name of every goal, with the number of runs that reached it.
     pub fn iter(&self) -> impl Iterator<Item = (String, u64)> + '_ {
         all().map(|(name, _)| name).zip(self.0.iter().copied())
     }

@@ -137,7 +137,7 @@ impl Builder {
             }
             TraceEvent::Paused { end } => drop(self.paused.entry(self.lane(*end)).or_insert(at)),
             TraceEvent::Resumed { end } => self.resumed(at, self.lane(*end)),
-            TraceEvent::Noted { node, note } => self.noted(at, *node, note),
+            TraceEvent::Noted { node, note } => self.add_note(at, *node, note),
             TraceEvent::ClientNoted { client, note } => {
                 let lane = self.nodes + client;
                 if let Some(label) = of_client_note(note) {
@@ -240,16 +240,16 @@ impl Builder {
                     message.held.push(at);
                 }
             }
-            TraceEvent::Delivered { message_id } => self.copy_ends(*message_id, at, CopyOutcome::Taken, None),
+            TraceEvent::Delivered { message_id } => self.end_copy(*message_id, at, CopyOutcome::Taken, None),
             TraceEvent::Lost { message_id, why } => {
-                self.copy_ends(*message_id, at, CopyOutcome::Lost, Some(why.to_string()))
+                self.end_copy(*message_id, at, CopyOutcome::Lost, Some(why.to_string()))
             }
             other => unreachable!("{other:?} is about no message"),
         }
     }
 
-    /// One copy of a message has arrived or was lost.
-    fn copy_ends(&mut self, id: MessageId, at: u64, how: CopyOutcome, why: Option<String>) {
+    /// Records that one copy of a message has arrived or was lost.
+    fn end_copy(&mut self, id: MessageId, at: u64, how: CopyOutcome, why: Option<String>) {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
         let held = if message.held.is_empty() { None } else { Some(message.held.remove(0)) };
         self.diagram.messages[message.position].ends.push(CopyEnd { at, how, held, why });
@@ -363,7 +363,7 @@ impl Builder {
     }
 
     /// Adds a trace event of a member and updates the member's state.
-    fn noted(&mut self, at: u64, node: NodeId, note: &Note) {
+    fn add_note(&mut self, at: u64, node: NodeId, note: &Note) {
         self.mark(at, Some(node.0), of_note(note));
         let member = &mut self.members[usize::from(node.0)];
         let follows = match note {
@@ -506,8 +506,8 @@ impl Builder {
     }
 }
 
-/// The member that an action applies to, if it can be determined without the world. Isolations are left out because the
-/// cut itself is drawn.
+/// The member that an action applies to, if it can be determined without the simulator's state. Isolations are left out
+/// because the cut itself is drawn.
 fn target(action: &Action, it: Option<NodeId>) -> Option<NodeId> {
     match action.target().filter(|_| !matches!(action, Action::Isolate(_)))? {
         Target::Node(node) => Some(node),

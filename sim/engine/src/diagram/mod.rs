@@ -28,7 +28,7 @@ use iosdb_core::Time;
 use model::Diagram;
 
 /// The default for the maximum number of messages, moments, disk operations and client operations on a page. It
-/// corresponds to about five megabytes, which every browser still scrolls smoothly.
+/// corresponds to about five megabytes, a size that every browser still scrolls smoothly.
 pub const SHOWN_MAX: usize = 20_000;
 
 /// The part of a run to show.
@@ -77,7 +77,7 @@ pub fn diagram_of_steps(
     Ok(diagram)
 }
 
-/// Removes everything outside the window, and everything that exceeds its limit.
+/// Removes everything outside the time window, and the oldest events beyond the window's maximum count.
 fn trim_to_window(diagram: &mut Diagram, window: Window) {
     let whole = diagram.size();
     let (mut from, to) = (window.from, window.to.min(diagram.ended));
@@ -106,7 +106,7 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
     }
 }
 
-/// The end of every event.
+/// The end time of every event.
 fn ends(diagram: &Diagram) -> Vec<u64> {
     let messages = diagram.messages.iter().map(model::Message::last);
     let marks = diagram.marks.iter().map(|mark| mark.at);

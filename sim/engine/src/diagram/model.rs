@@ -8,7 +8,7 @@ use serde::Serialize;
 pub struct Diagram {
     /// The name of the scenario file.
     pub name: String,
-    /// The paragraphs of its comments.
+    /// The paragraphs of the scenario file's comments.
     pub story: Vec<String>,
     /// The text of the scenario.
     pub scenario: String,
@@ -96,7 +96,7 @@ pub struct CopyEnd {
     /// The time; the end of the run if the copy was still in flight.
     pub at: u64,
     pub how: CopyOutcome,
-    /// The time since which it waited for a paused receiver.
+    /// The time at which the copy began to wait for a paused receiver.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
     /// The reason for a loss.
@@ -171,7 +171,7 @@ pub struct Write {
     /// The time of its end.
     pub to: u64,
     pub how: WriteStatus,
-    /// The journal facts that it contains.
+    /// The journal facts that the write contains.
     pub text: String,
     /// The first log index that it is about.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -193,7 +193,7 @@ pub enum WriteStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Operation {
     pub lane: u8,
-    /// Its number within the client, from 1.
+    /// The number of the operation among those of its client, from 1.
     pub number: u32,
     pub from: u64,
     /// The time of its end, or the end of the run.
@@ -207,7 +207,7 @@ pub struct Operation {
 #[serde(rename_all = "lowercase")]
 pub enum OperationStatus {
     Done,
-    /// Certainly not done.
+    /// The operation certainly did not take effect.
     Refused,
     /// The outcome is unknown.
     Unknown,
@@ -226,7 +226,7 @@ pub struct Cut {
     pub links: Vec<(u8, u8)>,
 }
 
-/// Counts of the elements to draw; the page's self-test compares them with its own.
+/// Counts of the elements to draw; the page's self-test compares them with what it has drawn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, serde::Deserialize)]
 pub struct Counts {
     /// Members and clients.

@@ -99,7 +99,7 @@ function slots() {
   }
 }
 
-/// Groups the lanes between which nothing is cut.
+/// Groups the lanes that have no cut link between them.
 function sides(links) {
   const cut = new Set(links.map(([a, b]) => a + ">" + b));
   const apart = (a, b) => cut.has(a + ">" + b) || cut.has(b + ">" + a);
@@ -246,7 +246,7 @@ function find() {
   byId("found").textContent = words ? `${matching} found` : "";
 }
 
-/// The causal past: for each lane, everything up to the last message that leads to the event, directly or over other
+/// The causal past: for each lane, everything up to the last message that leads to the event, directly or through other
 /// lanes. One pass over the arrivals, latest first, is enough, because every message is sent before it arrives.
 function pastOf(item) {
   const bound = data.lanes.map(() => -1);

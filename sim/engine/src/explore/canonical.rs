@@ -40,7 +40,8 @@ const RESENT_MAX: u64 = 4;
 /// After this many stalls, a snapshot transfer may be replaced by another one. Further stalls have no effect.
 const STALLS_MAX: u64 = 2;
 
-/// Reduces the text of a node whose clock shows `now`. `crash_free` means that no crash can follow.
+/// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no crash
+/// can follow.
 pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value(&text[start..])]);
     let durable = (number(journal, "synced"), number(journal, "durable"));
@@ -51,7 +52,7 @@ struct Reader<'a> {
     now: Time,
     crash_free: bool,
     journal: &'a str,
-    /// Numbers of the last record and of the last change of the identity that are durable.
+    /// The sequence numbers of the last durable record and of the last durable identity change.
     durable: (u64, u64),
 }
 
@@ -73,13 +74,13 @@ impl Reader<'_> {
             }
             let word = &text[start..at];
             let is_field = bytes[at..].starts_with(b": ");
-            let Some(replacement_for) = self.replacement_for(word, is_field, &text[at..]) else { continue };
-            // Times stand alone; everything else has a value.
+            let Some(replacement) = self.replacement_for(word, is_field, &text[at..]) else { continue };
+            // A time is a single word. Every other replaced word is followed by a value, which is skipped too.
             if is_field || word == "Ticket" {
                 at += value(&text[at..]);
             }
             canonical_form.push_str(&text[copied..start]);
-            canonical_form.push_str(&replacement_for);
+            canonical_form.push_str(&replacement);
             copied = at;
         }
         canonical_form + &text[copied..]
@@ -98,7 +99,8 @@ impl Reader<'_> {
             "stalls" if is_field => Some(capped(STALLS_MAX, &rest[2..value(rest)])),
             // The number of the latest request for missing entries.
             "counter" if is_field => Some(capped(FETCHES_MAX, &rest[2..value(rest)])),
-            // The length of the log when a snapshot began. Other fields of that name are times, which matter.
+            // A numeric `begun` is the log length when a snapshot began, and is dropped. Other fields of that name are
+            // times, which matter.
             "begun" if is_field && rest[2..value(rest)].trim().parse::<u64>().is_ok() => Some(String::new()),
             "withheld" if is_field => Some(self.withheld(&rest[..value(rest)])),
             "Ticket" => {
@@ -112,7 +114,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reduces the messages that wait for the disk, and drops duplicates.
+    /// Reduces the messages that are held back until a disk write completes, and drops duplicates.
     fn withheld(&self, text: &str) -> String {
         let mut effects: Vec<&str> = Vec::new();
         let mut canonical_form = String::new();

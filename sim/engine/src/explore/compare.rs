@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 /// Maximum number of messages that one pair receives.
 const MESSAGES_MAX: usize = 24;
 
-/// Compares `member` with the one that it was merged into. The error says after which event they differ.
+/// Compares `member` with the member `into`, with which it was merged. The error names the event after which they
+/// differ.
 pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
     let summary = tables.summaries[into as usize];
     let own = [
@@ -23,7 +24,7 @@ pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Enviro
     ];
     let messages = (0..tables.messages.len() as u32).filter(|message| tables.receiver(*message) == member.position());
     let messages: Vec<u32> = messages.collect();
-    // Each pair receives a different part of them, so that together they cover all messages.
+    // Each pair receives a different subset of the messages, so that all pairs together cover every message.
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
     let received = messages.iter().skip(into as usize % stride).step_by(stride);
     let received = received.map(|message| tables.receive(into, *message));

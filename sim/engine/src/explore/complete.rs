@@ -28,7 +28,8 @@ pub struct Explored {
 pub enum Verdict {
     /// These steps violate a property. No shorter path does.
     Broken(Finding, Box<Trail>),
-    /// No visited state violates a property. The numbers show how much of the search's assumptions was checked.
+    /// No visited state violates a property. The numbers show how thoroughly the assumptions of the search were
+    /// checked.
     Holds { pairs: usize, forgotten: usize, seconds: f64 },
 }
 

@@ -1,6 +1,6 @@
 //! The disk of an explored member: the operations that have taken effect, in order.
 //!
-//! A disk is copied with every step and read only after a crash, so it keeps the operations and not the files.
+//! A disk is copied with every step and read only after a crash, so it stores the operations instead of the files.
 
 use iosdb_core::{
     Digest, DiskAction, Index, RamDisk, View,
@@ -26,14 +26,15 @@ struct Performed {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,
-    /// The newest acceptance at each index before it was known to be committed. A restart ignores later ones.
+    /// For each index, the newest acceptance made before the index was known to be committed. A restart ignores later
+    /// acceptances.
     accepted: BTreeMap<Index, (View, Digest)>,
     committed: BTreeMap<Index, Digest>,
     commit_index: Index,
 }
 
 impl Disk {
-    /// An operation has become durable. Returns the facts that are certain from now on.
+    /// Records that an operation has become durable. Returns the facts that are certain from now on.
     pub fn perform(&mut self, action: DiskAction) -> Vec<Fact> {
         let facts = self.witness.durable(&action, |_| {});
         self.last = Some(Arc::new(Performed { before: self.last.take(), action }));

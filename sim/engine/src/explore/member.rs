@@ -1,8 +1,8 @@
 //! One member of the explored cluster: the real node with its disk, and everything that its driver does.
 //!
-//! An [`ExploredMember`] is a value. An [`Event`] leads from it to its possible next values, together with the messages
-//! sent on the way. The driver is the simplest one: it feeds one input, ends the loop iteration, and starts the disk
-//! operations that the node asks for. The clock advances only in events that state so.
+//! An [`ExploredMember`] is a value. Applying an [`Event`] to it gives its possible next values, each with the messages
+//! that it sent. The driver is the simplest one: it feeds one input, ends the loop iteration, and starts the disk
+//! operations that the node asks for. The clock advances only in events that explicitly let time pass.
 
 use super::{canonical::canonical_form, disk::Disk, program::Program};
 use crate::{
@@ -50,7 +50,7 @@ pub enum Event {
     Campaign { view: View },
     /// A client sends a write, or an operator asks for the [`Replacement`].
     Request,
-    /// The disk completes every operation in progress, and those that follow from them.
+    /// The disk completes every operation in progress, and every further operation that these completions trigger.
     Sync,
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
     Crash {
@@ -75,7 +75,7 @@ pub struct Record {
     pub committed: BTreeSet<(Index, Digest)>,
     /// The hash of the state after each index that was ever executed here.
     pub executed: BTreeMap<Index, u64>,
-    /// The highest view that it has promised to others.
+    /// The highest view that the member has promised to others.
     pub highest_promise: Option<View>,
 }
 
@@ -109,17 +109,17 @@ pub struct ExploredMember {
     /// Disk operations in progress, in the order in which they were started.
     pending: VecDeque<(OpId, DiskAction)>,
     pub record: Record,
-    /// Whether it leads, by its own trace events.
+    /// Whether the member leads, according to its own trace events.
     pub leads: bool,
-    /// Whether it leads and takes requests.
+    /// Whether the member leads and accepts requests.
     pub open: bool,
-    /// Whether no crash will follow. Then every disk operation is completed at once, and nobody reads the disk again.
+    /// Whether no crash will follow. If so, every disk operation is completed at once, and nobody reads the disk again.
     crash_free: bool,
-    /// The last view in which it became a candidate since its start.
+    /// The last view for which the member became a candidate since it started.
     pub candidate_view: View,
     pre_vote: Option<View>,
     pub finding: Option<Finding>,
-    /// Its trace events, if they are recorded.
+    /// The member's trace events, if they are recorded.
     trace: Option<Vec<TraceEvent>>,
 }
 
@@ -181,7 +181,7 @@ impl ExploredMember {
         !self.pending.is_empty()
     }
 
-    /// Whether a write waits for room in the window. More of them would only make its batch longer.
+    /// Whether a write waits for room in the window. Further writes would only make the waiting batch longer.
     pub fn has_queue(&self) -> bool {
         self.node.report().queued.used > 0
     }
@@ -351,7 +351,7 @@ impl ExploredMember {
     // ---- Events.
 
     /// The possible results of an event.
-    pub fn after(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
+    pub fn successors_unguarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         if let Event::Crash { last } = event {
             return self.crashes(*last, env);
         }
@@ -363,9 +363,9 @@ impl ExploredMember {
         Vec::from([(next, sent)])
     }
 
-    /// Like [`ExploredMember::after`], but a panic of the core becomes a finding.
-    pub fn after_guarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
-        caught(|| self.after(event, env)).unwrap_or_else(|message| {
+    /// Like [`ExploredMember::successors_unguarded`], but a panic in the node becomes a finding.
+    pub fn successors(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
+        caught(|| self.successors_unguarded(event, env)).unwrap_or_else(|message| {
             let mut broken = self.clone();
             broken.report_violation(Oracle::Health, format!("an assertion does not hold in {}: {message}", self.id));
             Vec::from([(broken, Vec::new())])
@@ -373,7 +373,7 @@ impl ExploredMember {
     }
 
     /// Declares that no crash will follow.
-    pub fn crash_free(&mut self) {
+    pub fn set_crash_free(&mut self) {
         self.crash_free = true;
     }
 
@@ -422,8 +422,9 @@ impl ExploredMember {
         self.feed(Input::Peer { from: peer, message: PeerMessage::Hello(Box::new(hello)) }, sent);
     }
 
-    /// No message arrives for a long time. A leader steps down first. Then the member starts a pre-vote, which
-    /// succeeds: the others miss their leader too, and none has promised a view as high as `view`.
+    /// Simulates an election timeout: no message arrives for a long time. If the member leads, it steps down first.
+    /// Then the member starts a pre-vote, which succeeds: the others miss their leader too, and none has promised a
+    /// view as high as `view`.
     fn campaign(&mut self, view: View, env: &Environment, sent: &mut Vec<Sent>) {
         self.pre_vote = None;
         // A leader steps down first, and starts a pre-vote only after another timeout.
@@ -447,7 +448,7 @@ impl ExploredMember {
         self.pre_vote = None;
     }
 
-    /// The member after a crash: one for each set of operations that may have been completed by then.
+    /// The possible states of the member after a crash: one for each set of disk operations that may have completed.
     fn crashes(&self, last: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
         let mut open = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
@@ -508,7 +509,7 @@ impl ExploredMember {
         xxh3_64(self.canonical_form().as_bytes())
     }
 
-    /// The text behind [`ExploredMember::hash`].
+    /// The text from which [`ExploredMember::hash`] is computed.
     pub fn canonical_form(&self) -> String {
         if self.finding.is_some() {
             return format!("{:?}{:?}", self.id, self.finding);

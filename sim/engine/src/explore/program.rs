@@ -11,8 +11,8 @@ use iosdb_core::{
 #[derive(Clone, Debug)]
 pub struct Program {
     pub(crate) service: AnyService,
-    /// A write for each index from 1 on; the list repeats for later indexes. If it is empty, no request is ever
-    /// executed, because no session exists. So the protocol alone is explored, which has fewer states.
+    /// A write for each index from 1 on; the list repeats for later indexes. If the list is empty, no session exists,
+    /// so no request is ever executed. The search then explores only the protocol, which has fewer states.
     pub(crate) writes: Vec<Bytes>,
 }
 
@@ -41,7 +41,7 @@ impl Program {
             let session = SessionId { index: Index(0), position: 0 };
             return Vec::from([write(session, index.0, Bytes::from_static(b"ping"))]);
         };
-        // A session is named after the position of its registration, so one batch can register and use it.
+        // A session's id is the log position of its registration, so one batch can register and use it.
         let session = SessionId { index, position: 0 };
         Vec::from([ClientRequest::new(0, Body::Register), write(session, 1, payload.clone())])
     }

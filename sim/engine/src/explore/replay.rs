@@ -54,7 +54,8 @@ impl Replay {
         self.trace.push((Time(self.steps * STEP), event));
     }
 
-    /// How a step names a message: its subject, and its number among those sent so far that fit it.
+    /// Identifies a message for a step: its subject, and its position among messages with the same sender, receiver and
+    /// subject.
     pub fn name(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
         let mut alike = self.alike(message.from, message.to, subject);
@@ -108,7 +109,7 @@ impl Replay {
 
     fn event(&mut self, node: NodeId, event: &Event, variant: usize) -> Result<(), String> {
         let member = self.members.get(position(node)).ok_or_else(|| format!("there is no {node}"))?;
-        let mut results = member.after_guarded(event, &self.env);
+        let mut results = member.successors(event, &self.env);
         if variant >= results.len() {
             return Err(format!("there are only {} variants of this step, from 0", results.len()));
         }
@@ -153,7 +154,7 @@ impl Replay {
 }
 
 impl Trail {
-    /// The steps that a search has taken to break a property.
+    /// Builds the trail from the path on which a search found a violation.
     pub fn of(search: &Search, path: &[Choice], finding: &Finding) -> Result<Self, String> {
         let setup = search.setup();
         let mut replay = Replay::begin(setup)?;

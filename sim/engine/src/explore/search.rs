@@ -1,8 +1,8 @@
 //! Breadth-first search over all states of a cluster.
 //!
-//! The states of one level are divided among threads. They only read the tables; what is missing there is computed in
-//! between, and entered in a fixed order. So the result does not depend on the number of threads, and a violation is
-//! found by a shortest path.
+//! The states of one level are divided among threads. The threads only read the tables. Missing entries are computed
+//! between the parallel passes, and inserted in a fixed order. So the result does not depend on the number of threads,
+//! and a violation is found by a shortest path.
 
 use super::{
     compare::{compare, wrongly_pruned},
@@ -24,12 +24,12 @@ use std::{
 
 /// The number of states expanded between two checks of the limits.
 const BLOCK: usize = 1 << 16;
-/// Steps that are computed at once. Their results are large.
-const STEPS: usize = 1 << 12;
+/// The number of steps computed in one batch. It is limited because their results are large.
+const STEPS_PER_BATCH: usize = 1 << 12;
 /// Maximum number of merged members that are kept for a comparison.
 const MERGED_SAMPLES_MAX: usize = 400;
 
-/// A state of the cluster: members and messages as numbers of [`Tables`].
+/// A state of the cluster. Members and messages are stored as their ids in [`Tables`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct ClusterState {
     members: [u32; MEMBERS_MAX],
@@ -41,7 +41,7 @@ struct ClusterState {
 pub struct Choice {
     pub member: usize,
     pub code: EventCode,
-    /// The position among the results of a step that has several.
+    /// Which result is taken, if the step has several possible results.
     pub variant: usize,
 }
 
@@ -79,7 +79,7 @@ struct WorkerResult {
     missing: Vec<Key>,
     /// Pruned messages, each with the state of its receiver.
     pruned: Table<()>,
-    /// States with missing steps.
+    /// States whose expansion is deferred because some of their steps are not computed yet.
     deferred: Vec<u32>,
     found: Option<(Edge, Finding)>,
 }
@@ -88,11 +88,11 @@ struct WorkerResult {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Report {
     pub states: u64,
-    /// The number of steps within which all states were reached.
+    /// The search depth: every visited state was reached within this many steps.
     pub depth: u32,
     /// States that were reached and not expanded. Zero if the search is complete.
     pub left: u64,
-    /// Distinct members, messages, and steps of a member.
+    /// The numbers of distinct member states, messages, and member steps.
     pub members: u64,
     pub messages: u64,
     pub steps: u64,
@@ -136,7 +136,7 @@ pub struct Search {
     /// Kinds of messages that are never pruned.
     pub kept: BTreeSet<MessageKind>,
     pruned: Table<()>,
-    /// Members that were merged into a known one, with the number of that one.
+    /// Samples of members that were merged into a known member, each with that member's id.
     merged_samples: Vec<(u32, ExploredMember)>,
 }
 
@@ -253,11 +253,11 @@ impl Search {
         None
     }
 
-    /// Computes steps and enters their results.
+    /// Computes the missing steps and stores their results in the tables.
     fn compute(&mut self, mut missing: Vec<Key>) {
         missing.sort_unstable();
         missing.dedup();
-        for steps in missing.chunks(STEPS) {
+        for steps in missing.chunks(STEPS_PER_BATCH) {
             let (tables, env) = (&self.tables, &self.env);
             let compute = |keys: &[Key]| keys.iter().map(|key| tables.compute(*key, env)).collect::<Vec<_>>();
             let results = in_parallel(self.jobs, steps, 8, compute);
@@ -265,7 +265,7 @@ impl Search {
                 let (merges, merged_samples) = (&mut self.merges, &mut self.merged_samples);
                 self.tables.enter(*key, results, &self.setup, &mut |into, member| {
                     *merges += 1;
-                    // Samples of every phase of the search.
+                    // Samples are taken throughout the search, not only at its beginning.
                     if merges.is_power_of_two() || *merges % 64 == 0 && merged_samples.len() < MERGED_SAMPLES_MAX {
                         merged_samples.push((into, member));
                     }
@@ -325,7 +325,7 @@ impl Search {
                 let (member, code) = choices[position];
                 (member, tables.step(state.members[member], code).expect("just seen"))
             };
-            // Only the first member can have several results.
+            // Only the first member in `choices` can have several results.
             for variant in 0..outcomes(0).1.len() {
                 step += 1;
                 let (mut members, mut needs_check) = (state.members, false);
@@ -388,7 +388,8 @@ impl Search {
             return false;
         };
         let has_no_effect = outcomes.iter().all(|outcome| outcome.next == member && outcome.sent.is_empty());
-        // Unfinished writes may change the answer. After a crash, a member learns again what it held only in memory.
+        // Pending disk writes may change the message's effect. So may a crash, because the member must then learn again
+        // what it held only in memory.
         let is_obsolete = !summary.writes
             && !self.kept.contains(&tables.kind(message))
             && (summary.crash_free || tables.is_obsolete(message, summary.promised));
@@ -428,7 +429,7 @@ impl Search {
             });
             let (choice, members, pool) = taken.expect("the search has taken this step");
             path.push(choice);
-            // The last state was never entered, and nothing follows from it.
+            // The pool of the last state may be missing from the tables. That is harmless, because no step follows.
             state = ClusterState { members, pool: self.tables.pool(pool).unwrap_or_default() };
         }
         path

@@ -27,11 +27,11 @@ pub struct Bounds {
     pub crashes: u8,
 }
 
-/// A set-up: all its behaviours are searched.
+/// A cluster with bounds. The search covers all its behaviours.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Members and their settings. Settings of clients have no meaning here. A spare machine has joined, and an
-    /// operator asks n0 to put it in place of the last initial member.
+    /// Members and their settings. Client settings are ignored. If there is a spare machine, it has already joined, and
+    /// an operator asks n0 to replace the last initial member with it.
     pub cluster: Cluster,
     /// The views that members may open, in ascending order.
     pub views: Vec<View>,
@@ -63,7 +63,7 @@ impl fmt::Display for Setup {
 impl Setup {
     /// The set-ups that together cover every order in which `views` elections can happen. Symmetry reduction ignores
     /// the names of members: the first to open a view is n0, the next n1, and so on. This loses nothing as long as
-    /// rounds differ. For two views of one round, the names decide, so these have a set-up of their own.
+    /// rounds differ. Two views of the same round are ordered by member name, so such cases get their own set-up.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
@@ -110,7 +110,7 @@ impl Setup {
         }
         let Handshake { mut members, hellos, .. } = start;
         if self.crashes == 0 {
-            members.iter_mut().for_each(ExploredMember::crash_free);
+            members.iter_mut().for_each(ExploredMember::set_crash_free);
         }
         let hellos: Option<Vec<Hello>> = hellos.into_iter().collect();
         let (hellos, program) = (hellos.ok_or("the cluster was not bootstrapped")?, self.program.clone());
@@ -133,8 +133,8 @@ impl Setup {
     }
 }
 
-/// Every order of `views` elections before and after the change, in which n0 has one before it. Names matter here,
-/// because n0 proposes the change and the last initial member leaves.
+/// Every order of `views` elections around the membership change in which n0 is a candidate before the change. Names
+/// matter here, because n0 proposes the change and the last initial member leaves.
 fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
     let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
@@ -181,13 +181,13 @@ fn disk_of(node: NodeId) -> DiskNonce {
 #[derive(Default)]
 struct Handshake {
     members: Vec<ExploredMember>,
-    /// The last `Hello` of each member that knows the complete bootstrap.
+    /// Each member's last `Hello`, once the member knows that the bootstrap is complete.
     hellos: Vec<Option<Hello>>,
     in_flight: Vec<(NodeId, Sent)>,
 }
 
 impl Handshake {
-    /// Opens the next member on a disk that `format` makes.
+    /// Opens the next member on a disk that is formatted by the operations in `format`.
     fn open(&mut self, config: &NodeConfig, program: &Program, format: Vec<DiskAction>) -> Result<(), String> {
         let (mut disk, mut sent) = (Disk::default(), Vec::new());
         for action in format {

@@ -1,8 +1,8 @@
 //! Interning tables of the search: members, messages, sets of messages, and the results of steps.
 //!
-//! A cluster has many states, but its members have few: most steps repeat one that another path has taken. So each is
-//! computed once, and a state of the cluster is a few ids. Ids are assigned in a fixed order, which does not depend on
-//! threads.
+//! A cluster has many states, but each member has few, so most steps have already been taken on another path. Each step
+//! is therefore computed once, and a state of the cluster is a few ids. Ids are assigned in a fixed order, which does
+//! not depend on threads.
 
 use super::{
     member::{Environment, Event, ExploredMember},
@@ -19,11 +19,11 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Fetch requests are dropped from this number on. Each has a new number, so the state space would be infinite
-/// otherwise. Fetches of later epochs have far higher numbers.
+/// Fetch requests with this sequence number or a higher one are dropped. Each request has a new number, so the state
+/// space would be infinite otherwise. Fetches of later epochs have far higher numbers.
 pub const FETCHES_MAX: u64 = 4;
 
-/// A number for each hash or key. Nothing depends on their order.
+/// A map from hashes or packed keys to values. Nothing depends on its iteration order.
 #[expect(clippy::disallowed_types, reason = "tables of millions of entries, in which only single keys are looked up")]
 pub type Table<V> = std::collections::HashMap<u64, V, BuildHasherDefault<WordHasher>>;
 
@@ -150,7 +150,7 @@ pub struct Tables {
     pub pools: Vec<Pool>,
     pool_ids: Table<u32>,
     outcomes: Vec<StepOutcome>,
-    /// The first outcome, and how many there are.
+    /// For each step, the index of its first outcome and the number of its outcomes.
     steps: Table<(u32, u32)>,
 }
 
@@ -162,7 +162,7 @@ pub struct Computed {
 }
 
 impl Tables {
-    /// The result of a step, if it is tables.
+    /// The outcomes of a step, or `None` if it has not been computed yet.
     pub fn step(&self, member: u32, code: EventCode) -> Option<&[StepOutcome]> {
         self.step_of(key(member, code))
     }
@@ -193,14 +193,14 @@ impl Tables {
         }
     }
 
-    /// Computes a step. Panics of the core become findings.
+    /// Computes a step. Panics in the node become findings.
     pub fn compute(&self, key: Key, env: &Environment) -> Vec<Computed> {
         self.results(&self.members[(key >> 32) as usize], EventCode(key as u32), env)
     }
 
     /// The possible results of an event at a member.
     pub fn results(&self, member: &ExploredMember, code: EventCode, env: &Environment) -> Vec<Computed> {
-        let results = member.after_guarded(&self.event(code), env);
+        let results = member.successors(&self.event(code), env);
         let computed = |(next, sent): (ExploredMember, Vec<(NodeId, PeerMessage)>)| {
             let from = next.id();
             let sent = sent.into_iter().map(|(to, message)| Message { from, to, message }.normalized());
@@ -211,8 +211,8 @@ impl Tables {
         results.into_iter().map(computed).collect()
     }
 
-    /// Stores the results of a step. Calls `merged` for each resulting member that equals a known one, with that one's
-    /// id.
+    /// Stores the results of a step. Calls `merged` for each resulting member that equals a known one, with the known
+    /// member's id.
     pub fn enter(
         &mut self,
         key: Key,
@@ -242,7 +242,7 @@ impl Tables {
         self.steps.insert(key, (first, self.outcomes.len() as u32 - first));
     }
 
-    /// Enters a new member.
+    /// Adds a new member to the tables and returns its id.
     pub fn member(&mut self, canonical_form: u64, member: ExploredMember, setup: &Setup) -> u32 {
         let id = self.members.len() as u32;
         let promised = member.promised();
@@ -276,7 +276,7 @@ impl Tables {
         })
     }
 
-    /// Enters the pool with these messages, in ascending order.
+    /// Adds the pool with these messages, which must be in ascending order, and returns its id.
     pub fn enter_pool(&mut self, hash: u64, messages: &[u32]) -> u32 {
         let pools = &mut self.pools;
         *self.pool_ids.entry(hash).or_insert_with(|| {
@@ -306,7 +306,8 @@ impl Tables {
     }
 
     /// The step in which a member receives a message. A leader that still hears its followers would not answer a higher
-    /// `Prepare`, but open a view of its own. So it has lost them.
+    /// `Prepare`, but open a view of its own. So such a `Prepare` is delivered late, after the leader has lost contact
+    /// with its followers.
     pub fn receive(&self, member: u32, message: u32) -> EventCode {
         let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
         let is_higher = header.view.is_some_and(|view| view > summary.promised);
@@ -342,7 +343,8 @@ pub fn pool_hash(messages: &[u32]) -> u64 {
 }
 
 impl Message {
-    /// Removes the round of a heartbeat. Only its acknowledgement would repeat it, and those are not explored.
+    /// Resets the round number of a heartbeat. Only the acknowledgement would use that number, and acknowledgements of
+    /// heartbeats are not explored.
     pub fn normalized(mut self) -> Self {
         if let PeerMessage::Heartbeat { round, .. } = &mut self.message {
             *round = 1;

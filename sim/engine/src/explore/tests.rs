@@ -82,7 +82,8 @@ fn trail_round_trips_and_replays() {
 #[test]
 fn dropped_fields_exist_in_node() {
     let InitialCluster { members, env } = setup(1, 0).bootstrap().unwrap();
-    let leader = &members[0].after(&Event::Campaign { view: View { round: 1, node: NodeId(0) } }, &env)[0].0;
+    let leader =
+        &members[0].successors_unguarded(&Event::Campaign { view: View { round: 1, node: NodeId(0) } }, &env)[0].0;
     let text = leader.text();
     for (name, _) in DROPPED {
         assert!(text.contains(&format!(" {name}: ")), "no field of a node is called {name} any more");

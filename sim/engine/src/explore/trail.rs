@@ -36,14 +36,14 @@ pub enum Step {
     Sync(NodeId),
     /// A member loses power and starts again. `variant` selects which operations were completed before.
     Crash { node: NodeId, variant: usize },
-    /// A message arrives. It is the `nth` of those that fit the subject, in the order of sending.
+    /// A message arrives: the `nth` one sent with this sender, receiver and subject.
     Deliver { from: NodeId, to: NodeId, subject: Subject, nth: u32, late: bool },
 }
 
 /// A sequence of steps with its cluster settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trail {
-    /// Its cluster and its expectation; everything else has no meaning.
+    /// Only the cluster settings and the expectation of this scenario are used.
     pub scenario: Scenario,
     /// The number of crashes after which disk operations complete at once.
     pub crashes: u8,

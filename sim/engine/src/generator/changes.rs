@@ -38,7 +38,7 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     if scenario.cluster.nodes > 1 && draw.coin() && may_stop_members {
         resize_cluster(draw, scenario);
     }
-    // Clients wait for each other in a narrow window.
+    // Clients wait for each other in a narrow window, so timeouts are sized for the narrowest window of any epoch.
     let window = scenario.cluster.window;
     let configurations = scenario.configurations().expect("every change fits");
     scenario.cluster.window = configurations.iter().map(Configuration::window).min().expect("at least the first one");
@@ -46,7 +46,8 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     scenario.cluster.window = window;
 }
 
-/// A single request often finds no leader, or is lost with one. So one operator retries until epoch 1 or 2.
+/// A single change request often finds no leader, or is lost when the leader fails. So an operator retries until the
+/// cluster reaches epoch 1 or 2.
 fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let condition = Condition::At(Time(draw.time(run / 20, run / 3)));
@@ -56,12 +57,12 @@ fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.push(Line { condition, action });
 }
 
-/// Members are added and removed, up to all of them. The operator retries, and the requests may overlap.
+/// Adds and removes members, possibly replacing all of them. The operator retries, and the requests may overlap.
 fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
     scenario.cluster.spares = draw.range(0, u64::from(nodes).div_ceil(2).min(u64::from(nodes) - 1)) as u8;
     if check::first_error(scenario).is_some() {
-        // The quorums, or the core, need all machines from the beginning.
+        // The quorum system or the set of stable members needs all machines from the beginning.
         scenario.cluster.spares = 0;
     }
     let all: NodeSet = scenario.cluster.members().into_iter().collect();
@@ -83,7 +84,8 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A member outside the core loses its disk, and gets a new one. The operator retries until the new disk is a voter.
+/// A member other than the stable ones loses its disk, and gets a new one. The operator retries until the new disk is a
+/// voter.
 fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     // An old copy of a disk cannot be restored onto its replacement.
@@ -137,10 +139,11 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// In the first epoch every member is a phase 1 quorum, so a participant confirms reads alone. One of them stores the
-/// last entry of the epoch, and learns late that it is committed. Meanwhile the others go on writing without it.
-/// Sometimes they compact their logs, and it learns the end of the epoch from a snapshot. Returns whether the cluster
-/// allows this. If so, the change to epoch 1 should be the one planned here.
+/// Makes a member learn late that its epoch has ended. In the first epoch every member is a phase 1 quorum, so a
+/// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
+/// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
+/// learns the end of the epoch from a snapshot. Returns whether the cluster allows this. If so, the change to epoch 1
+/// should be the one planned here.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)
@@ -191,12 +194,12 @@ fn when(who: NodeSelector, event: EventKind, nth: u32, delay: Span) -> Condition
     Condition::Event(Trigger { who, event, index: None, view: None, peer: None, nth, before: false, delay })
 }
 
-/// Usually the leader, because other members refuse a change.
+/// The member that is asked for a change: usually the leader, because other members refuse it.
 fn target(draw: &mut Draw, scenario: &Scenario) -> Target {
     if draw.one_in(3) { draw.node(scenario.cluster.nodes) } else { Target::Leader }
 }
 
-/// Soon after a leader has taken over.
+/// A condition that fires soon after a leader has taken over.
 fn after_election(draw: &mut Draw) -> Condition {
     let delay = Span(draw.log_time(10_000, Span::millis(20).0));
     when(NodeSelector::Any, EventKind::OpensWindow, draw.range(1, 4) as u32, delay)
@@ -214,7 +217,7 @@ fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     Settings { values: values.into_iter().flatten().collect(), level }
 }
 
-/// A setting besides quorum system, window and lease.
+/// Draws a setting other than the quorum system, the window and the lease.
 fn other_setting(draw: &mut Draw, Scenario { cluster, workload, .. }: &Scenario) -> Option<Setting> {
     let may_forget = !workload.needs_whole_history();
     match draw.range(0, 3) {
@@ -235,7 +238,8 @@ fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     }
 }
 
-/// Whether the core can make progress with this quorum system, and survives the disks that lose synced data.
+/// Whether, with this quorum system, the stable members can make progress and the cluster survives the disks that lose
+/// synced data.
 fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
     let draft = ConfigurationDraft { members, quorum: quorum.clone(), ..ConfigurationDraft::default() };

@@ -63,7 +63,8 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     options.length_bytes = if substream.one_in(4) { substream.log(1 << 10, 1 << 14) } else { options.length_bytes };
     options.snapshot_block = draw.log(64, 1024) as u32;
     if options.length < 64 {
-        // A transfer of many blocks would take longer than such a short log lasts, and would restart for ever.
+        // With so short a log, a snapshot transfer of many blocks would be outdated before it ends, and would restart
+        // for ever.
         options.snapshot_block = options.snapshot_block.max(512);
     }
     let journal = &mut options.journal;
@@ -74,8 +75,8 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     cluster
 }
 
-/// Thresholds whose sum exceeds the total weight, by one or more. With equal weights this yields any legal pair of
-/// quorum sizes.
+/// Draws weighted quorums, with thresholds whose sum exceeds the total weight, by one or more. With equal weights this
+/// yields any legal pair of quorum sizes.
 fn weighted(draw: &mut Draw, nodes: u64) -> QuorumSpec {
     let equal = draw.coin();
     let mut weights: Vec<u16> = (0..nodes).map(|_| if equal { 1 } else { draw.range(0, 4) as u16 }).collect();
@@ -94,8 +95,8 @@ fn grid(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     QuorumSpec::Grid { rows, columns: nodes / rows, transposed: draw.coin() }
 }
 
-/// A few random sets for one phase. Each set of the other phase takes one member from each of them, so that all pairs
-/// intersect.
+/// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of these, so
+/// that all pairs intersect.
 fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     let sets = |draw: &mut Draw| {
         let one = |draw: &mut Draw| {
@@ -129,7 +130,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         reads: Percent(*draw.pick(&[0, 10, 30, 50, 90])),
         participant: Percent(match cluster.options.participant_read {
             true => *draw.pick(&[10, 50, 100]),
-            // Clients that ask for a kind of read that is not served must be refused.
+            // Sometimes clients ask for a kind of read that the cluster does not serve. They must be refused.
             false if draw.one_in(8) => 10,
             false => 0,
         }),
@@ -170,7 +171,8 @@ pub(super) fn disk(draw: &mut Draw, timeout: Span, faults: bool) -> Disk {
     disk
 }
 
-/// At most 500 ppm: real quartz clocks are within 100 ppm, and the log time oracle requires a known bound.
+/// Draws clock rate errors of at most 500 ppm: real quartz clocks are within 100 ppm, and the log time oracle requires
+/// a known bound.
 pub(super) fn clocks(draw: &mut Draw, nodes: u8) -> Vec<(NodeId, i32)> {
     let mut clocks = Vec::new();
     for node in 0..nodes {

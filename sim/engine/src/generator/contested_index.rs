@@ -21,7 +21,7 @@ const LEADERS: u64 = 3;
 /// How long a run must continue after a leader was cut off, in election timeouts.
 const TAIL_TIMEOUTS: u64 = 8;
 
-/// Adds these faults. It stops early if no next leader proposes at the index in time.
+/// Adds the faults that interrupt the leaders. Stops early if the next leader does not propose at the index in time.
 pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout;
     if scenario.cluster.nodes < 3 {

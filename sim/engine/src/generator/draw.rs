@@ -16,7 +16,7 @@ pub(crate) fn two_digits(number: u64) -> u64 {
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(crate) enum Substream {
-    /// Whether a member outside the core loses its disk.
+    /// Whether a member other than the stable ones loses its disk.
     Outsider = 1,
     /// Whether the plan is developed by a guided campaign, and how.
     Guidance,
@@ -30,13 +30,13 @@ pub(crate) enum Substream {
     Limits,
     /// The number of watches.
     Watches,
-    /// Whether damage goes from member to member.
+    /// Whether disk damage hits one member after another.
     Repairs,
     /// Whether leadership is transferred under faults.
     Handovers,
     /// Whether several leaders are interrupted at one index.
     Contest,
-    /// Whether faults spare a healthy core.
+    /// Whether faults spare the stable members.
     Spared,
     /// Whether the configuration changes, and how.
     Changes,
@@ -54,7 +54,7 @@ pub(crate) enum Substream {
     Claims,
 }
 
-/// Integer draws from one sequence.
+/// Draws integers from one random sequence.
 pub(crate) struct Draw {
     rng: ChaCha8Rng,
 }

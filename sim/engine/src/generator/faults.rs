@@ -1,5 +1,5 @@
-//! Generates the faults of a seed: the lines of its plan, leases with attacks on them, and the core for the liveness
-//! phase.
+//! Generates the faults of a seed: the lines of its plan, leases with attacks on them, and the stable members for the
+//! liveness phase.
 
 use super::{
     FaultKinds,
@@ -20,7 +20,8 @@ use crate::{
 };
 use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 
-/// Enables a leader lease, with the largest clock drift that it permits. That is often far worse than real hardware.
+/// Enables a leader lease, with the largest clock drift that it permits. That drift is often far worse than real
+/// hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let worst = if draw.coin() { draw.log(1_000, 100_000) as i32 } else { 100_000 };
     if draw.coin() {
@@ -90,7 +91,8 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst: i32) {
     workload.think = (Span::ZERO, Span(two_digits(pace.max(10))));
 }
 
-/// Heals all members, or only a smallest set that contains a quorum of each phase.
+/// Chooses the stable members, which heal for the liveness phase: all members, or a smallest set that contains a quorum
+/// of each phase.
 pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
     let within = Span::secs(30);
     let mut core = cluster.members();
@@ -123,7 +125,7 @@ impl RandomFaults<'_> {
         self.lines.push((at, fault.into()));
     }
 
-    /// Adds one to `most` faults, if any are `wanted`. `fault` draws one; it gets a random duration.
+    /// If `wanted` is set, adds between one and `most` faults. `fault` creates each one from a random duration.
     pub fn some(&mut self, wanted: bool, most: u64, mut fault: impl FnMut(&mut Draw, &Cluster, Span) -> Action) {
         let run = self.scenario.run.0;
         for _ in 0..if wanted { self.draw.range(1, most) } else { 0 } {
@@ -237,9 +239,8 @@ fn mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
     }
 }
 
-/// Leaders that are lost in the middle of a broadcast, one after the other, and come back later. Each may leave a
-/// different batch at the same index, held by few members. The rule of choosing the batch of the highest view exists
-/// for this case.
+/// Several leaders in a row fail in the middle of a broadcast, and come back later. Each may leave a different batch at
+/// the same index, held by few members. The rule of choosing the batch of the highest view exists for this case.
 pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nth = 0;
@@ -265,7 +266,7 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A member outside the core may lose its disk. It never votes again.
+/// A member other than the stable ones may lose its disk. It never votes again.
 pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     let outsiders: Vec<NodeId> = scenario.cluster.members().into_iter().filter(|node| !core.contains(node)).collect();
@@ -275,8 +276,8 @@ pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// The disk of one member may lie about syncs, once or twice, until a power loss. Only a member whose data always has a
-/// copy on another member is chosen.
+/// The disk of one member may lie about syncs, once or twice, until a power loss. A member qualifies only if another
+/// member always has a copy of its data.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("made to be legal");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -296,9 +297,9 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A member's disk is copied and the copy is restored later: either in the same incarnation, if other members share all
-/// of its knowledge, or two incarnations later, which the other members have then met. In the second case the member is
-/// rejected, so it must be outside the core.
+/// Copies a member's disk and restores the copy later. The restore happens either in the same incarnation, if other
+/// members hold everything that this member knows, or at least two incarnations later, when the others have seen the
+/// newer incarnations. In the second case the member is rejected, so it must not be a stable member.
 pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (core, configuration) = (scenario.core(), scenario.cluster.configuration().expect("made to be legal"));
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -322,8 +323,8 @@ pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     act(at + Span::millis(60).0 + pause(draw), RestoreDisk { node: target }.into());
 }
 
-/// More damage than the protocol promises to survive, on any member, detected soon after. The run then continues, so
-/// that false data could be served.
+/// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
+/// then continues, so that any false data has a chance to be served.
 pub(super) fn beyond(draw: &mut Draw, scenario: &mut Scenario) {
     (scenario.disk.beyond, scenario.liveness) = (true, Liveness::Off);
     for _ in 0..draw.range(2, 8) {

@@ -33,8 +33,8 @@ struct CorpusEntry {
     fresh: Vec<Point>,
 }
 
-/// Runs a campaign, and replaces the plan (and possibly the seed) by the first one that violates a property, or else by
-/// the last one that reached a new state.
+/// Runs a campaign, and replaces the plan (and possibly the seed) with the first plan that violates a property, or else
+/// with the last plan that reached a new state.
 pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
     *scenario = campaign(draw, scenario, FRESH_PLAN_PERCENT, &mut BTreeSet::new());
 }

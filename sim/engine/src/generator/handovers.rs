@@ -9,8 +9,8 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Adds transfers in one of these circumstances. The last one is most dangerous with leases, so clusters with leases
-/// get it most often.
+/// Adds transfers in one of these circumstances. An unreachable old leader is most dangerous with leases, so clusters
+/// with leases get that case most often.
 pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
@@ -33,8 +33,8 @@ fn at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action: action.into() });
 }
 
-/// A member loses its snapshot or part of its log and restarts. Transfers to it follow while it repairs itself, which
-/// takes long because its peers' replies are delayed.
+/// A member loses its snapshot or part of its log and restarts. Leadership is then transferred to it during its repair,
+/// which takes long because its peers' replies are delayed.
 fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let successor = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -85,8 +85,8 @@ fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Leaders are asked to hand over. Within milliseconds after one has done so, it is paused, or cut off from the other
-/// members together with a client that reads there.
+/// Leaders are asked to hand over. Within milliseconds after a leader has done so, it is paused, or cut off from the
+/// other members together with a client that reads from it.
 fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let (nodes, clients) = (scenario.cluster.members(), scenario.cluster.clients);

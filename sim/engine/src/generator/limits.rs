@@ -7,8 +7,8 @@ use crate::{
 };
 use iosdb_core::journal::segment_bytes_min;
 
-/// Bytes by which locks and transfers lengthen the history in a millisecond. Most runs need less.
-const LOCK_BYTES: u64 = 16;
+/// Estimated bytes per millisecond that locks and bank transfers add to the history. Most runs add less.
+const HISTORY_BYTES_PER_MS: u64 = 16;
 
 /// In half of all seeds, sets one to three settings to a boundary value.
 pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
@@ -25,8 +25,8 @@ pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Relaxes limits that would block progress, given the other settings.
 fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
-    // With index exclusivity, every new leader proposes a whole window of no-ops. If one member can elect a leader, the
-    // next one may come before that is done.
+    // With index exclusivity, every new leader proposes a whole window of no-ops. If a single member can elect a
+    // leader, the next leader may take over before those no-ops are chosen.
     if cluster.index_exclusivity {
         cluster.window = cluster.window.min(64);
     }
@@ -43,12 +43,14 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
     }
 }
 
-/// Enlarges the blocks of snapshots, so that a snapshot has at most 64. A snapshot must be written and sent before the
-/// log is full, or the leader refuses all requests until it is. It holds the keys and the history of changes, also
-/// those of locks and transfers. So this runs after the lengths of the history and of the run are final.
+/// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
+/// before the log is full, or the leader refuses all requests until that is done. A snapshot holds the keys and the
+/// history of changes, including those of locks and bank transfers. So this function runs after the lengths of the
+/// history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
-    let of_locks = if workload.lockers > 0 || workload.bank_clients > 0 { run.0 / 1_000_000 * LOCK_BYTES } else { 0 };
+    let of_locks =
+        if workload.lockers > 0 || workload.bank_clients > 0 { run.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
     let history = value * u64::from(workload.ops) + of_locks;
     let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
@@ -62,7 +64,8 @@ mod tests {
         generator::{Profile, generate},
     };
 
-    /// Numeric keys without a row in the tables: their ends depend on other settings, or are drawn anyway.
+    /// Numeric settings that the tables of limits do not list: their boundary values depend on other settings, or are
+    /// drawn anyway.
     const UNLISTED_KEYS: &[&str] = &[
         "nodes",
         "spares",

@@ -7,8 +7,8 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// One time in eight the partition lasts until the liveness phase, and for ever around members outside the core. One
-/// time in four it recurs.
+/// Draws a partition. One time in eight it lasts until the liveness phase, and only the stable members are reconnected
+/// then. One time in four it recurs.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     let lasting = lasting(draw, duration);
     let mut ends: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
@@ -25,7 +25,7 @@ pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
             let right = ends.split_off(middle);
             Partition { sides: Sides { groups: vec![ends, right], oneway: false }, lasting }.into()
         }
-        3 if nodes >= 4 => Cut { links: off_the_ring(draw, &ends), lasting }.into(),
+        3 if nodes >= 4 => Cut { links: links_outside_ring(draw, &ends), lasting }.into(),
         4..=5 => Cut { links: any_links(draw, &ends), lasting }.into(),
         shape => {
             let right = ends.split_off(draw.range(1, u64::from(nodes) - 1) as usize);
@@ -49,7 +49,7 @@ fn lasting(draw: &mut Draw, duration: Span) -> FaultDuration {
 
 /// Cuts all links except those of a ring. One time in three the ring is open (a chain), and one time in three it works
 /// in one direction only.
-fn off_the_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
+fn links_outside_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let (open, oneway) = (draw.one_in(3), draw.one_in(3));
     let last = ends.len() - 1;
     let next = |one: usize, other: usize| one + 1 == other || !open && (one, other) == (last, 0);
@@ -72,7 +72,7 @@ fn pairs(ends: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (usize, 
     numbered().flat_map(move |from| numbered().filter(move |to| to.0 != from.0).map(move |to| (from, to)))
 }
 
-/// A few links, including those of clients, or all links to or from one member.
+/// Clogs a few links, which may include those of clients, or all links to or from one member.
 pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action {
     let lasting = lasting(draw, duration);
     let mut ends: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();

@@ -52,7 +52,7 @@ pub enum Profile {
     Calm,
     /// No faults and a large workload, to measure the speed of the simulator.
     Perf,
-    /// Only seeds with tight resources and a load above them.
+    /// Only scenarios with tight resources and a load that exceeds them.
     Overload,
 }
 
@@ -203,7 +203,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         losing_disks(seed, &mut scenario);
     }
     short_queues(draw, &kinds, &mut scenario);
-    // These change the cluster, so they come before a dry run.
+    // These draws change the cluster settings, so they come before any dry run.
     scenario.cluster.restored = Draw::substream(seed, Substream::Restored).one_in(12);
     scenario.cluster.upgrades = Draw::substream(seed, Substream::Upgrades).one_in(8);
     limits::keep_snapshots_short(&mut scenario);
@@ -216,7 +216,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         targeted_faults(&mut substream, seed, &mut scenario);
     }
     if scenario.order != Order::Independent {
-        // These delays last for ever, and heartbeats alone would fill a shorter queue.
+        // The delays of the message order never end, so heartbeats alone would fill a shorter queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
     skip_restore_for_indexed_faults(&mut scenario);
@@ -296,8 +296,8 @@ fn losing_disks(seed: u64, scenario: &mut Scenario) {
     rotten_segment(&mut Draw::substream(seed, Substream::Segment), scenario);
 }
 
-/// Faults that together produce a certain situation. Each kind is drawn from a separate sequence. The rare ones come
-/// last, because some of them exclude others.
+/// Faults that together produce a certain situation. Each kind is drawn from a separate sequence. The rare faults come
+/// last, because some of them exclude other faults.
 fn targeted_faults(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
         (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
@@ -312,15 +312,16 @@ fn targeted_faults(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     if outsider.one_in(8) {
         rare(outsider, scenario);
     }
-    // This removes the faults that would reach the core, so it comes last.
+    // This removes the faults that would reach the stable members, so it comes last.
     let mut draw = Draw::substream(seed, Substream::Spared);
     if draw.one_in(12) && !rare::has_long_timeouts(scenario) {
         spared_core(&mut draw, scenario);
     }
 }
 
-/// Half of all seeds plan changes of the configuration. Some of them have no leader in time, so a good third of all
-/// seeds commit one to three. Drawn last, because a change must suit everything else.
+/// Half of all seeds plan changes of the configuration. Some of them have no leader in time, so just over a third of
+/// all seeds commit one to three changes. Changes are drawn last, because they must be compatible with the rest of the
+/// scenario.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
     // Slightly more than half, because most dedicated overload seeds have no change.
@@ -361,7 +362,7 @@ fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
     let turns = (2 * u64::from(cluster.clients)).div_ceil(cluster.window * batch);
     cluster.client_retry = cluster.client_retry.max(Span(once * 2));
     cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(once * (1 + turns)));
-    // The links of a leader outside the core may be slow for ever.
+    // If the leader is not a stable member, its links may stay slow for ever.
     let least = if slow { Span::secs(2) } else { Span::ZERO };
     cluster.session_ttl = cluster.session_ttl.max(Span(once * (1 + turns) * 2)).max(least);
 }

@@ -36,7 +36,7 @@ impl Scale {
         two_digits(self.capacity * 1_000_000_000 / self.timeout.0)
     }
 
-    /// A load that takes the bottleneck `timeouts` election timeouts.
+    /// A load that the bottleneck needs `timeouts` election timeouts to process.
     fn load(self, timeouts: u64, over: Span) -> Action {
         let writes = (self.capacity * timeouts / self.value) as u32;
         Load { writes: Writes { writes, value: self.value as u32, over } }.into()
@@ -70,7 +70,7 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     }
     resources(draw, scale, &mut scenario);
     if scenario.cluster.options.participant == Participant::Forward {
-        // A leader has only one larger value in flight. Its link then idles while the acceptance waits behind
+        // With larger values, a leader has only one in flight. Its link then idles while the acceptance waits behind
         // forwarded writes, and goodput falls to a third.
         scale.value = scale.value.min(two_digits(scale.capacity / 3));
     }
@@ -146,7 +146,7 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
         1 => Crash { node: draw.node(nodes), power, restart_after: Some(duration) }.into(),
         2 => CrashAll { power, restart_after: Some(timeout) }.into(),
         3 => {
-            // A value still passes within an election timeout.
+            // At the reduced rate, a value still gets through within an election timeout.
             let (what, to) = (*draw.pick(&[Slow::Disk, Slow::Links]), Rate(scale.rate() * draw.range(5, 8) / 10));
             Narrow { node: draw.node(nodes), what, to, lasting: Some(duration).into() }.into()
         }
@@ -189,7 +189,7 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let (timeouts, over) = (draw.range(1, 2), if draw.coin() { Span::ZERO } else { duration });
     scenario.plan.push(at(begin, scale.load(timeouts, over)));
-    // The state grows by the burst, and a snapshot of it must still take few blocks.
+    // The burst enlarges the state, and a snapshot of that state must still fit in few blocks.
     let options = &mut scenario.cluster.options;
     options.snapshot_block = options.snapshot_block.max((scale.capacity * timeouts / 32) as u32);
     options.length_bytes = options.length_bytes.max(scale.value * 4);

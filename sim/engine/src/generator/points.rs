@@ -1,9 +1,9 @@
 //! Faults at protocol events that a dry run has shown to occur.
 //!
-//! Most bugs need only few faults, each at the right point (PCT: Burckhardt et al. 2010, whose bound is one over the
-//! number of points for each fault). Faults at random times mostly hit the periods that take long, not the steps of the
-//! protocol. Therefore the scenario runs once without a plan, each protocol event in it is a point, and a few points
-//! are drawn with equal probability. The final run is identical up to the first of them.
+//! Most bugs need only few faults, each at the right point (PCT: Burckhardt et al. 2010, where each fault hits the
+//! right point with a probability of one over the number of points). Faults at random times mostly hit the periods that
+//! take long, not the steps of the protocol. Therefore the scenario runs once without a plan, each protocol event in it
+//! is a point, and a few points are drawn with equal probability. The final run is identical up to the first of them.
 
 use super::draw::Draw;
 use crate::{
@@ -46,7 +46,7 @@ pub(super) fn few_points(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A fault at this point.
+/// A plan line with a fault at this point.
 pub(super) fn line(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: Point) -> Line {
     let trigger = Trigger {
         who: NodeSelector::Node(moment.event.node),

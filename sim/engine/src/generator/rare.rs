@@ -16,12 +16,12 @@ use iosdb_core::{Index, NodeId, Participant, Span, Time};
 /// A client timeout that is longer than any run.
 const LONG_TIMEOUT: Span = Span::secs(60);
 
-/// Whether the clients never retry a request. Then no fault may follow that loses a request or a connection.
+/// Whether the clients never retry a request. If so, no fault that loses a request or a connection may be added.
 pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
     scenario.cluster.client_retry == LONG_TIMEOUT
 }
 
-/// Adds one of these faults, if it makes sense in this cluster.
+/// Adds one of the faults of this module, if it makes sense in this cluster.
 pub(super) fn rare(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
@@ -80,7 +80,7 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Every reply of one kind arrives a second time, when its receiver may have restarted and numbers its requests from
-/// the beginning. Requests are slow, so that one is in flight at that time.
+/// the beginning. Requests are slow, so that a request is in flight at that time.
 fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -122,8 +122,8 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// One member receives the messages of leaders late, and all others on time. It keeps forwarding to a deposed leader,
-/// and learns the next leader's decisions from its peers. In the core, such a member blocks every leader, so liveness
-/// is not checked then.
+/// and learns the next leader's decisions from its peers. If it is a stable member, it blocks every leader, so liveness
+/// is not checked in that case.
 fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -140,8 +140,8 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     interrupted_leaders(draw, scenario);
 }
 
-/// Members outside the core crash permanently right after sending `Prepare`. A member that has promised times out and
-/// must find another leader.
+/// Members other than the stable ones crash permanently right after sending `Prepare`. A member that has promised times
+/// out and must find another leader.
 fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     for node in scenario.cluster.members().into_iter().filter(|node| !core.contains(node)) {
@@ -154,8 +154,8 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. Its
-/// promise is above the leader's view. So the leader moves to a higher one, after many heartbeat rounds and while reads
-/// wait.
+/// promise is above the leader's view. So the leader moves to a higher view, after many heartbeat rounds and while
+/// reads wait.
 fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     long_timeouts(draw, scenario);
     let timeout = scenario.cluster.options.election_timeout;
@@ -174,9 +174,9 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     workload.think = (Span::ZERO, Span(timeout.0 / 20));
 }
 
-/// Clients whose connections lose nothing and that never time out: every accepted request must be answered in the end.
-/// Therefore no fault may prevent connections to a member, and clients start after the cluster has been bootstrapped.
-/// Each client stops reading responses once, just when the leader starts to confirm a read.
+/// Makes clients never time out, on connections that lose nothing, so every accepted request must be answered in the
+/// end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
+/// bootstrapped. Each client stops reading responses once, just when the leader starts to confirm a read.
 fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
     let Scenario { cluster, client_network, plan, liveness, overrides, .. } = scenario;

@@ -1,8 +1,8 @@
 //! Disk damage that moves from member to member, so that the cluster must rely on repaired copies.
 //!
 //! A single damaged member tests little of its repair: the others keep intact copies of everything, so nobody ever asks
-//! for the repaired ones. Here the next member is hit as soon as the fault budget allows: when the previous one reports
-//! a complete log. Meanwhile another member is cut off and never gets the batches.
+//! for the repaired copies. Here the next member is hit as soon as the fault budget allows: when the previous member
+//! reports a complete log. Meanwhile another member is cut off and never gets the batches.
 
 use super::draw::Draw;
 use crate::scenario::{
@@ -11,16 +11,16 @@ use crate::scenario::{
 };
 use iosdb_core::{Index, NodeId, Seal, Span, Time};
 
-/// Adds one of these faults, if it makes sense in this cluster.
+/// Adds one of the faults of this module, if it makes sense in this cluster.
 pub(super) fn repairs(draw: &mut Draw, scenario: &mut Scenario) {
     if draw.one_in(4) {
-        damage_at_once(draw, scenario);
+        damage_after_acknowledgement(draw, scenario);
     } else if scenario.cluster.nodes > 2 {
         moving_damage(draw, scenario);
     }
 }
 
-/// Members lose records one after the other, each twice or more, while another member is away.
+/// Members lose records one after the other, each twice or more, while another member is cut off.
 fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut nodes = scenario.cluster.members();
@@ -52,7 +52,7 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// With eager seals: a record rots as soon as the member has acknowledged it, and a crash follows at once.
-fn damage_at_once(draw: &mut Draw, scenario: &mut Scenario) {
+fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.cluster.options.journal.seal = Seal::Eager;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
     let mut index = 0;
@@ -83,6 +83,6 @@ mod tests {
 
     #[test]
     fn acknowledged_records_rot_at_once() {
-        check_situations(damage_at_once, &[(Mark::NewestRecordRots, 12)]);
+        check_situations(damage_after_acknowledgement, &[(Mark::NewestRecordRots, 12)]);
     }
 }

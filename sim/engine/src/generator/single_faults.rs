@@ -14,7 +14,7 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Adds random faults of every kind. A new kind at the end leaves the other faults of a seed as they are.
+/// Adds random faults of every kind. Add new kinds at the end, so that the other faults of each seed stay the same.
 pub(super) fn single_faults(random: &mut RandomFaults<'_>) {
     crashes(random);
     pauses(random);
@@ -38,7 +38,7 @@ fn crashes(random: &mut RandomFaults<'_>) {
 }
 
 /// A crash, or another way to stop a leader or a member. One time in eight the node stays down until the liveness
-/// phase, or for ever if it is outside the core.
+/// phase, or for ever if it is not a stable member.
 fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
     let duration = if draw.one_in(8) { None } else { Some(duration) };
@@ -80,7 +80,7 @@ fn slowdowns(random: &mut RandomFaults<'_>) {
 }
 
 fn disk_errors(random: &mut RandomFaults<'_>) {
-    // Three failed reads of one block would damage a snapshot, outside the fault budget.
+    // At most two errors: three failed reads of one block would damage a snapshot, beyond the fault budget.
     random.some(random.kinds.disk_errors, 2, |draw, cluster, duration| {
         FailDisk { node: draw.node(cluster.nodes), restart_after: Some(duration) }.into()
     });
@@ -150,7 +150,8 @@ fn inspections(random: &mut RandomFaults<'_>) {
     random.some(wanted, 3, |draw, cluster, _| Inspect { node: draw.node(cluster.nodes) }.into());
 }
 
-/// The fault lasts until the member heals, because members compare their states only at every 64th index.
+/// Makes a member report wrong state hashes. The fault lasts until the member heals, because members compare their
+/// states only at every 64th index.
 fn wrong_hashes(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(6) {
         let at = Time(random.draw.time(0, random.scenario.run.0 / 2));
@@ -159,7 +160,7 @@ fn wrong_hashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// Jumps to a round just below a power of two, so that the next views cross that boundary.
+/// Moves the cluster to a round just below a power of two, so that the next views cross that boundary.
 fn high_views(random: &mut RandomFaults<'_>) {
     if random.draw.one_in(8) {
         let bits = *random.draw.pick(&[7, 8, 14, 16, 31, 32, 40]);

@@ -1,8 +1,8 @@
-//! Faults that spare a healthy core, so that its service can be checked while they last.
+//! Faults that spare the stable members, so that their service can be checked while the faults last.
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
-//! protocol. Here the faults spare a core after a quarter of the run. Lasting effects of the earlier faults, such as an
-//! unset timer or a forgotten client, then show as an outage.
+//! protocol. Here the faults spare the stable members after a quarter of the run. Lasting effects of the earlier
+//! faults, such as an unset timer or a forgotten client, then show as an outage.
 
 use super::draw::{Draw, two_digits};
 use crate::scenario::{
@@ -14,7 +14,7 @@ use iosdb_core::{NodeId, NodeSet, Span, Time};
 /// The minimum length of the run, in election timeouts.
 const RUN_TIMEOUTS_MIN: u64 = 32;
 
-/// Keeps faults away from a core, if the quorum system permits the others to fail.
+/// Keeps faults away from the stable members, if the quorum system permits the other members to fail.
 pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     let others = outsiders(draw, scenario);
     if others.is_empty() {
@@ -34,7 +34,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     let is_other = |action: &Action| matches!(action.target(), Some(Target::Node(node)) if others.contains(node));
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
-        // A member that reports wrong hashes goes on until it heals.
+        // `Miscount` lasts until the member heals, so it is removed even if it begins early.
         is_other(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
     let mut act = |at: u64, action: Action| {

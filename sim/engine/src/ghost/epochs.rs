@@ -1,6 +1,6 @@
-//! The configuration of each epoch, derived from the chosen changes, independently of the core.
+//! The configuration of each epoch, derived from the chosen changes, independently of the code in `core/`.
 //!
-//! The ghost sees a change when an operator asks for it, and knows its batch by the digest.
+//! The ghost sees a change when an operator asks for it, and recognises its batch by the digest.
 
 use super::{Finding, quorum::Quorums};
 use crate::oracle::Oracle;
@@ -20,10 +20,10 @@ pub struct Epochs {
 #[derive(Clone, Debug)]
 pub struct EpochRange {
     pub first: Index,
-    /// Known once the next change is chosen.
+    /// The last index; `None` until the next change is chosen.
     pub last: Option<Index>,
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in member order. Empty while the bootstrap disks vote.
+    /// The disk that votes for each member, in member order. Empty while the disks from the bootstrap are the voters.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
 }
@@ -51,12 +51,13 @@ impl Epochs {
         }
     }
 
-    /// Whether this batch is a change, which has no log time.
+    /// Whether this batch is a change of the configuration. Such a batch carries no log time.
     pub fn is_change(&self, digest: Digest) -> bool {
         self.requested.contains_key(&digest)
     }
 
-    /// Everything up to `index` is chosen. `digest` is the batch at `index`.
+    /// Called when everything up to `index` is chosen. Begins a new epoch if `digest`, the batch at `index`, is a valid
+    /// change.
     pub fn on_chosen(&mut self, index: Index, digest: Digest) {
         let Some((Change { epoch, disks, .. }, configuration)) = self.requested.get(&digest) else { return };
         let next = self.ranges.len();
@@ -91,7 +92,8 @@ impl Epochs {
         found.ok_or_else(|| (Oracle::Epoch, format!("epoch {epoch} is named, and no change to it is chosen")))
     }
 
-    /// The range of an epoch in which a member proposes or accepts a batch. It must contain `index`.
+    /// The range of an epoch in which a member proposes or accepts a batch. It is a violation if the range does not
+    /// contain `index`.
     pub fn at(&self, epoch: Epoch, index: Index) -> Result<&EpochRange, Finding> {
         let epoch_range = self.of(epoch)?;
         if index >= epoch_range.first && epoch_range.last.is_none_or(|last| index <= last) {

@@ -14,7 +14,7 @@ pub struct Log {
     epochs: Epochs,
     /// The cluster began with the state after this index. Zero for an empty state.
     base: Index,
-    /// The result of executing the base, unless that is zero.
+    /// The result of executing the log up to `base`; `None` if `base` is zero.
     base_outcome: Option<Outcome>,
     /// The indexes above the base.
     slots: Vec<Slot>,
@@ -129,7 +129,7 @@ impl Log {
         proposals.filter(|proposal| !proposal.accepted.is_empty()).map(|proposal| proposal.view)
     }
 
-    /// The first index that the cluster has decided itself.
+    /// The first index that this cluster decides itself: the one after the restored state, if any.
     pub fn first(&self) -> Index {
         self.base.next()
     }
@@ -139,8 +139,8 @@ impl Log {
         self.base.plus(self.slots.len() as u64)
     }
 
-    /// A leader proposes a batch at an index. `still_in(u)` returns the members whose durable promises still allow them
-    /// to accept in view u.
+    /// Checks and records a leader's proposal of a batch at an index. `may_accept_in(v)` returns the members whose
+    /// durable promises still allow them to accept in view `v`.
     pub fn propose(
         &mut self,
         now: Time,
@@ -197,7 +197,7 @@ impl Log {
         Err((Oracle::Exclusivity, format!("{index} is to carry {digest}; it has carried {first} of other clients")))
     }
 
-    /// `node` holds this acceptance durably. Returns whether that is new.
+    /// Records that `node` holds this acceptance durably. Returns whether the acceptance is new.
     pub fn accept(&mut self, node: NodeId, view: View, index: Index, digest: Digest) -> Result<bool, Finding> {
         self.epochs.at(view.epoch(), index)?;
         let proposal = self.proposal(view, index, digest)?;
@@ -213,7 +213,7 @@ impl Log {
         Ok(true)
     }
 
-    /// `node` has lost every acceptance that is not in the log `before`. Choices that depended on them remain.
+    /// Records that `node` has lost every acceptance that is not in the log `before`. Chosen batches stay chosen.
     pub fn forget(&mut self, node: NodeId, before: &Log) {
         for (slot, index) in self.slots.iter_mut().zip(self.base.0 + 1..) {
             let index = Index(index);
@@ -225,7 +225,7 @@ impl Log {
         }
     }
 
-    /// `node` has lost every acceptance. Choices that depended on them remain.
+    /// Records that `node` has lost every acceptance. Chosen batches stay chosen.
     pub fn lose(&mut self, node: NodeId) {
         for proposal in self.slots.iter_mut().flat_map(|slot| &mut slot.proposals) {
             if proposal.accepted.contains(node) {

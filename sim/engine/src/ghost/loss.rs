@@ -2,8 +2,8 @@
 //! do not rely on the lost data.
 //!
 //! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
-//! index, and must report the loss in every promise. This lasts until everything that it may have accepted before its
-//! restart is committed.
+//! index, and must report the loss in every promise. This lasts until all indexes at which it may have accepted a batch
+//! before its restart are committed.
 
 use super::{Finding, Ghost, messages::VIEW_MAX};
 use crate::oracle::Oracle;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub(super) struct Losses {
     /// Members with an incomplete log, and the last index each had accepted durably when it started.
     incomplete: BTreeMap<NodeId, Index>,
-    /// Members whose snapshot was unreadable, and the index at which it ended.
+    /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
     stateless: BTreeMap<NodeId, Index>,
 }
 
@@ -26,7 +26,8 @@ impl Losses {
 }
 
 impl Ghost {
-    /// A member starts; `loss` is its own statement that it lost records it cannot identify.
+    /// Records the start of a member. `loss` is true if the member reports that it lost records that it cannot
+    /// identify.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);
@@ -45,7 +46,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// A member with an incomplete log considers it complete again.
+    /// Checks that a member with an incomplete log may consider it complete again.
     pub(super) fn check_log_repaired(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Recovery);
         let (last, prefix) = (self.losses.incomplete.remove(&node).unwrap_or(Index::ZERO), self.log.prefix());
@@ -60,7 +61,8 @@ impl Ghost {
         ))
     }
 
-    /// `node` makes a statement that requires knowledge of everything it has accepted.
+    /// Checks that the log of `node` is complete, because `action` requires the node to know everything that it has
+    /// accepted.
     pub(super) fn check_log_complete(&mut self, node: NodeId, oracle: Oracle, action: &str) -> Result<(), Finding> {
         if self.losses.is_incomplete(node) {
             return Err((oracle, format!("{node} {action} although it has lost records that it cannot name")));
@@ -68,7 +70,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// `node` answers a read in any mode.
+    /// Checks that `node` has not lost its state when it answers a read, in any mode.
     pub(super) fn check_state_present(&mut self, node: NodeId) -> Result<(), Finding> {
         let applied = self.member(node).volatile.applied;
         match self.losses.stateless.get(&node) {

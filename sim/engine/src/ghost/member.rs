@@ -1,4 +1,4 @@
-//! The durable state of one member, and the statements it has made that rely on it.
+//! The durable state of one member, and the member's statements that rely on this state.
 
 use super::Finding;
 use crate::oracle::Oracle;
@@ -14,8 +14,8 @@ pub struct MemberModel {
     node: NodeId,
     /// The highest durable promise.
     pub promised: View,
-    /// The highest promise that was ever durable. A lying disk may have lost it, but the candidate that received it
-    /// still relies on it.
+    /// The highest promise that was ever durable. A lying disk may have lost it, but the candidate that received the
+    /// promise still relies on it.
     pub promised_ever: View,
     /// The highest durable promise of one of the member's own views.
     pub own_view_promised: View,
@@ -29,25 +29,26 @@ pub struct MemberModel {
     pub accepted: Index,
     /// The disk id that it has announced.
     pub nonce: Option<DiskNonce>,
-    /// Whether that disk has joined the running cluster. It votes once a change names it.
+    /// Whether that disk has joined the running cluster. Such a disk votes only once a change of the configuration
+    /// names it.
     pub joined: bool,
-    /// The highest view for which it has sent a message that implies its promise. It must accept nothing in lower views
-    /// afterwards.
+    /// The highest view whose promise is implied by a message that the member has sent. From then on the member must
+    /// accept nothing in lower views.
     pub promise_sent: View,
-    /// For each reader and epoch: the event at which the latest answer to its `HighWaterAsk` was sent.
+    /// For each reader and epoch: the number of the event at which the latest answer to its `HighWaterAsk` was sent.
     pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub followed: BTreeMap<NodeId, (View, u64)>,
     /// The highest number of a request to a peer, in any incarnation of this disk.
     request_number: u64,
-    /// The same for the disks that this one has replaced. Responses to their requests may still arrive.
+    /// The highest such number of the disks that this disk has replaced. Responses to their requests may still arrive.
     inherited_request_number: Option<u64>,
-    /// The index with whose state the cluster began.
+    /// The index of the state that the cluster began with.
     base: Index,
     /// For each index above the base: the batch durably recorded as committed, and the event at which the record became
     /// durable.
     committed: Vec<Option<(Digest, u64)>>,
-    /// The current incarnation.
+    /// The state of the current incarnation.
     pub volatile: Volatile,
 }
 
@@ -59,8 +60,8 @@ pub struct Volatile {
     /// The promise held in memory.
     pub promised: Option<View>,
     /// The promises of this incarnation with the event at which each was made, starting with the one found on disk. A
-    /// promise waits for its own sync and may leave long after the next one was made. It need not include anything that
-    /// became durable after it was made.
+    /// promise waits for its own sync and may be sent long after the next promise was made. It need not report records
+    /// that became durable after it was made.
     promises: Vec<(View, u64)>,
     /// The index up to which everything was executed.
     pub applied: Index,
@@ -70,13 +71,13 @@ pub struct Volatile {
     pub led: Option<View>,
     /// The event at which it last relied on a lease.
     pub leased: Option<u64>,
-    /// All reads that arrived before this event were confirmed in a view that it led before the last one. Their answers
-    /// may wait until their clients have read others.
+    /// Reads that arrived before this event were confirmed in an earlier view that the member led. Their answers may be
+    /// sent late, because they wait until their clients have read other answers.
     pub confirmed: u64,
     /// All reads that arrived before this event are covered by the latest read index from a leader.
     pub read_index_received: u64,
-    /// Reads that have arrived and are not answered: connection, tag, and event of arrival. A client that has timed out
-    /// may retry the same read, perhaps in another mode.
+    /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same
+    /// read, perhaps in another mode.
     reads: BTreeMap<(ConnectionId, u64, u64), PendingRead>,
 }
 
@@ -95,7 +96,7 @@ pub struct PendingRead {
 }
 
 impl Volatile {
-    /// The event at which the promise of `view`, or a later one that covers it, was made.
+    /// The event at which the member promised `view`, or first promised a higher view.
     pub fn promised_at(&self, view: View) -> u64 {
         let later = self.promises.iter().find(|(promised, _)| *promised >= view).or(self.promises.last());
         later.map_or(0, |(_, event)| *event)
@@ -137,7 +138,7 @@ pub struct ReportedEntry {
     pub committed: bool,
     /// A newer record of which only the id is readable.
     pub unknown: Option<Unknown>,
-    /// Whether nothing newer can have been lost.
+    /// Whether the node is certain that it has lost no newer record at this index.
     pub certain: bool,
 }
 
@@ -187,8 +188,8 @@ impl MemberModel {
         }
     }
 
-    /// The member sends a request whose response carries only this number and an incarnation. Each disk counts its
-    /// incarnations from the start, so the number must be above those of earlier disks.
+    /// Records the number of a request whose response carries only this number and an incarnation. Each disk counts its
+    /// incarnations from the start, so the number must be above all numbers that earlier disks used.
     pub fn record_request_number(&mut self, number: u64) -> Result<(), Finding> {
         self.request_number = self.request_number.max(number);
         match self.inherited_request_number.filter(|highest| number <= *highest) {
@@ -214,7 +215,7 @@ impl MemberModel {
         self.incarnation = self.incarnation.max(incarnation);
     }
 
-    /// Sets the durable state back to `before`. Statements made since then remain.
+    /// Sets the durable state back to `before`. The model still remembers the messages sent since then.
     pub fn forget(&mut self, before: MemberModel) {
         let MemberModel { promised, snapshot, recorded, accepted, promise_sent, committed, .. } = before;
         (self.promised, self.snapshot, self.recorded) = (promised, snapshot, recorded);
@@ -235,7 +236,7 @@ impl MemberModel {
         self.committed_by(index, u64::MAX)
     }
 
-    /// The batch that it had durably recorded as committed by this event.
+    /// The batch that the member had durably recorded as committed at the time of `event`.
     pub fn committed_by(&self, index: Index, event: u64) -> Option<Digest> {
         let slot = usize::try_from(index.0.checked_sub(self.base.0 + 1)?).ok()?;
         let (digest, since) = (*self.committed.get(slot)?)?;
@@ -276,7 +277,7 @@ impl MemberModel {
         }
     }
 
-    /// A message leaves that relies on the promise of `view`. `what` names the message.
+    /// Checks that the promise of `view` is durable when a message that relies on it is sent. `what` names the message.
     pub fn check_promise_durable(&mut self, view: View, what: &str) -> Result<(), Finding> {
         if view > self.promised {
             let (node, durable) = (self.node, self.promised);
@@ -289,7 +290,7 @@ impl MemberModel {
         Ok(())
     }
 
-    /// A batch was executed.
+    /// Records the execution of a batch, and checks that it is the next in order.
     pub fn apply(&mut self, index: Index) -> Result<(), Finding> {
         if index != self.volatile.applied.next() {
             let (node, applied) = (self.node, self.volatile.applied);
@@ -299,7 +300,7 @@ impl MemberModel {
         Ok(())
     }
 
-    /// The state was restored from a snapshot.
+    /// Records that the state was restored from a snapshot, and checks that the applied index grows.
     pub fn restore(&mut self, index: Index) -> Result<(), Finding> {
         if index <= self.volatile.applied {
             let (node, applied) = (self.node, self.volatile.applied);
@@ -309,7 +310,7 @@ impl MemberModel {
         Ok(())
     }
 
-    /// A request was executed.
+    /// Records the execution of a request, and checks that it comes after the previous one in the log.
     pub fn execute(&mut self, index: Index, position: u32) -> Result<(), Finding> {
         let (node, (last, before)) = (self.node, self.volatile.executed);
         if (last, before) >= (index, position) && last != Index::ZERO {
@@ -326,14 +327,14 @@ impl MemberModel {
 /// The durable records at one index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DurableEntry {
-    /// The relevant acceptance with the highest view.
+    /// The acceptance with the highest view among those that the node must report.
     pub accepted: Option<(View, Digest)>,
     /// The batch recorded as committed.
     pub committed: Option<Digest>,
 }
 
 impl DurableEntry {
-    /// Whether an answer includes this record, or admits that it may be lost.
+    /// Whether a node's report includes these records, or admits that they may be lost.
     pub fn agrees_with(&self, reported: Option<ReportedEntry>, loss: bool) -> bool {
         if self.committed.is_none() && self.accepted.is_none() {
             return true;
@@ -347,9 +348,10 @@ impl DurableEntry {
             if reported.committed && same || reported.unknown.is_some_and(|unknown| unknown.committed) {
                 return true;
             }
-            // After a loss the commit record may be missing. The same batch must still be reported, as accepted or as a
-            // record of which only the id is readable, and, as checked below, not in a lower view than its durable
-            // acceptance. The second form was misjudged in `scenarios/commit-lost-after-its-batch-rotted.ios`.
+            // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
+            // or as a record of which only the id is readable. The code below checks that the reported view is not
+            // lower than that of the durable acceptance. This check once wrongly rejected a report with only the id;
+            // see `scenarios/commit-lost-after-its-batch-rotted.ios`.
             let is_named = same || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_named) {
                 return false;

@@ -26,7 +26,7 @@ pub(super) struct ReportScope {
     pub(super) to: Index,
     /// Only acceptances in views below this one must be reported.
     pub(super) below: View,
-    /// Only commit records that were durable by this event must be reported.
+    /// Only commit records that were durable at the time of this event must be reported.
     pub(super) until: u64,
     /// If true, entries that are missing or not marked as certain count as unknown.
     pub(super) loss: bool,
@@ -150,7 +150,7 @@ impl Ghost {
         self.member(node).record_request_number(number)
     }
 
-    /// A node offers a snapshot or sends a part of it.
+    /// Checks a snapshot that a node offers, or of which it sends a part.
     fn check_snapshot_offer(&mut self, node: NodeId, seal: &SnapshotSeal) -> Result<(), Finding> {
         self.check_snapshot_durable(node, "offers", seal.index)?;
         self.check_state_hash(node, "offers", seal.index, seal.state_hash)
@@ -210,8 +210,8 @@ impl Ghost {
             certain: entry.certain,
         });
         self.check_snapshot_durable(node, "promises", promise.compacted_below)?;
-        // Entries up to the commit index are covered as a whole. Acceptances in the promised view or above were made
-        // after the promise.
+        // Entries up to the commit index need not be reported one by one. Acceptances in the promised view or above
+        // were made after the promise.
         let from = promise.from.max(promise.commit_index.max(promise.compacted_below).next());
         let until = self.member(node).volatile.promised_at(promise.view);
         let scope = ReportScope { from, to: promise.to, below: promise.view, until, loss: promise.loss };
@@ -251,7 +251,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// A node reports to readers the last index of its log.
+    /// Checks the last index of its log that a node reports for a quorum read.
     fn check_high_water(
         &mut self,
         node: NodeId,
@@ -269,7 +269,7 @@ impl Ghost {
         self.check_last_index(node, high)
     }
 
-    /// A node states that its log does not extend beyond `high`.
+    /// Checks a node's statement that its log does not extend beyond `high`.
     fn check_last_index(&mut self, node: NodeId, high: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let mut above = (high.next().0..self.log.last().next().0).map(Index);
@@ -281,7 +281,8 @@ impl Ghost {
         }
     }
 
-    /// A forwarded change gets one answer in the whole cluster. Otherwise a refusal would not be final.
+    /// Checks that a forwarded change gets only one answer in the whole cluster. Otherwise a refusal would not be
+    /// final.
     fn check_change_answer(&mut self, node: NodeId, to: NodeSet, nonce: (Incarnation, u64)) -> Result<(), Finding> {
         self.checks.count(Oracle::Proposal);
         if to.difference(self.rejected).iter().all(|follower| self.answered_changes.insert((follower, nonce))) {
@@ -349,14 +350,15 @@ impl Ghost {
         }
     }
 
-    /// A read is answered. The answer must be valid for one of the modes in which the read was requested.
+    /// Checks the answer to a read. It must be valid for one of the modes in which the read was requested.
     fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         self.check_state_present(node)?;
         let mut last = None;
         for read in self.member(node).volatile.pending_reads(connection, tag) {
             let result = match read.mode {
-                // Whether such a state ever existed is checked on the clients' history.
+                // A stale read may return any earlier state. The check of the clients' history verifies that this state
+                // existed.
                 ReadMode::Stale => Ok(()),
                 ReadMode::Participant => {
                     let otherwise =
@@ -390,14 +392,16 @@ impl Ghost {
         ))
     }
 
-    /// After a participant read arrived, a phase 1 quorum sent the reader the last index of their logs (a quorum read).
-    /// All of them were in the same epoch. The read is also valid as a leader read or with a read index.
+    /// Checks a quorum read: after the read arrived, the members of a phase 1 quorum must have sent the reader the last
+    /// index of their logs, all in the same epoch. If this check fails, the caller still accepts a valid leader read or
+    /// read index.
     fn check_quorum_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         let mut reported = NodeSet::EMPTY;
         for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
             let epoch_range = self.log.epochs().of(epoch)?;
-            // A reader that holds the last entry waits for the end of the epoch. The next one may be active by then.
+            // A reader that holds the last entry of an epoch waits for the end of that epoch. The next epoch may be
+            // active by then, so a quorum of this one proves nothing.
             if epoch_range.last.is_some_and(|last| read.accepted >= last) {
                 continue;
             }
@@ -413,8 +417,8 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a participant read; only {reported} told how far their logs go")))
     }
 
-    /// A leader may have been replaced unnoticed since its last heartbeat. It was still the leader when the read
-    /// arrived if a phase 2 quorum followed it after that, or if it held a lease.
+    /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. It was still the
+    /// leader when the read arrived if a phase 2 quorum followed it after the arrival, or if it held a lease.
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.led else {
@@ -435,7 +439,7 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
     }
 
-    /// The last event after which a phase 2 quorum followed a member in a view.
+    /// The latest event at or after which every member of some phase 2 quorum followed `node` in `view`.
     pub(super) fn last_followed(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
         let followed = |id: &NodeId| match self.members[usize::from(id.0)].followed.get(&node) {
             _ if *id == node => Some(self.events),
@@ -448,8 +452,8 @@ impl Ghost {
         Ok(everyone.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(since(*at))).max())
     }
 
-    /// A member is about to lead another view.
-    pub(super) fn remember_confirmed(&mut self, node: NodeId) -> Result<(), Finding> {
+    /// Before a member leads another view, records which reads its previous view had confirmed.
+    pub(super) fn record_confirmed_reads(&mut self, node: NodeId) -> Result<(), Finding> {
         if let Some(view) = self.member(node).volatile.led
             && let Some(event) = self.last_followed(node, view)?
         {
@@ -459,8 +463,8 @@ impl Ghost {
         Ok(())
     }
 
-    /// A leader answers read index requests. The answer covers reads that had arrived before a phase 2 quorum last
-    /// followed the leader, or before it last relied on its lease.
+    /// Checks and records a leader's answer to read index requests. The answer covers reads that had arrived before a
+    /// phase 2 quorum last followed the leader, or before it last relied on its lease.
     fn check_read_index(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let Some(view) = self.member(node).volatile.led else {
@@ -477,7 +481,8 @@ impl Ghost {
         Ok(())
     }
 
-    /// After a read arrived at a participant, a confirmed leader sent the read index.
+    /// Checks a read that uses a read index: a confirmed leader must have sent the index after the read arrived at the
+    /// member.
     fn check_read_index_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         if read.at < self.members[usize::from(node.0)].volatile.read_index_received {
@@ -486,7 +491,8 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a read that no leader has confirmed since it arrived")))
     }
 
-    /// A reply reports the effect of the log up to `index`.
+    /// Checks a reply that reports the effect of `index`. The log up to that index must be chosen, and `node` must have
+    /// executed it.
     fn check_reply_executed(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Commit);
         let (applied, prefix) = (self.member(node).volatile.applied, self.log.prefix());

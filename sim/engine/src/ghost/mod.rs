@@ -3,13 +3,14 @@
 //! The ghost sees the messages that leave a node ([`messages`]), the durable contents of its disk, and its trace events
 //! ([`notes`]). From durable acceptances alone it computes which batches are *chosen* ([`log`]). From those and from
 //! each member's durable promises ([`member`]) it decides whether a node's action is allowed ([`rules`], [`loss`],
-//! [`time`]). It never looks inside a node, so a core that is wrong about its own state cannot mislead it.
+//! [`time`]). It never looks inside a node, so a node that is wrong about its own state cannot mislead it.
 //!
 //! Every event costs a few comparisons and at most one look-up; only promises and restarts iterate over entries. Only
 //! the first violation is kept, because later ones follow from it.
 //!
-//! The ghost never forgets a choice when a fault destroys copies of it: a choice is a fact about the past. Detectable
-//! damage changes nothing here. The node has to report the damaged entry as unknown, and that is checked.
+//! A chosen batch stays chosen for the ghost even if a fault destroys copies of it, because being chosen is a fact
+//! about the past. Detectable damage changes nothing here. The node has to report the damaged entry as unknown, and
+//! that is checked.
 
 mod epochs;
 mod log;
@@ -77,11 +78,12 @@ pub struct Ghost {
     jumped: Span,
     log: Log,
     members: Vec<MemberModel>,
-    /// Members whose disk may go back to an earlier state, with that state: a disk that lies about syncs, or a copy.
+    /// Members whose disk may go back to an earlier state, each with that state. Such a disk lies about syncs or has
+    /// been copied.
     rollback_points: Vec<(MemberModel, Log)>,
-    /// Members that run on an old copy that their peers reject. Their state and messages are ignored.
+    /// Members that run on an old copy of their disk, which their peers reject. Their state and messages are ignored.
     rejected: NodeSet,
-    /// For each view that had a leader: the leader's incarnation at that time.
+    /// For each view that had a leader: the incarnation in which the leader led it.
     led: BTreeMap<View, u64>,
     effects: BTreeMap<(SessionId, Sequence), Effect>,
     /// The first durable snapshot of each index.
@@ -92,7 +94,7 @@ pub struct Ghost {
     losses: Losses,
     /// The forwarded changes that a leader has answered: the follower, and its nonce.
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
-    /// The number of observed events. It orders any two of them.
+    /// The number of observed events. It serves as a logical clock that orders events.
     events: u64,
     checks: Checks,
     violation: Option<Violation>,
@@ -134,7 +136,7 @@ impl Ghost {
         self.executed = base;
     }
 
-    /// A member has executed the start of a restored cluster. Returns whether it is the first one.
+    /// A member has executed the start of a restored cluster. Returns whether it is the first member to do so.
     pub fn start(&mut self, index: Index, first: u64) -> bool {
         let is_first = self.stamps.start.is_none();
         self.stamps.start.get_or_insert((index, first));
@@ -166,17 +168,17 @@ impl Ghost {
         self.log.outcome(index)
     }
 
-    /// The epoch that every member must enter in the end.
+    /// The last epoch, which every member must eventually enter.
     pub fn last_epoch(&self) -> Epoch {
         self.log.epochs().last()
     }
 
-    /// The members in that epoch.
+    /// The members of the last epoch.
     pub fn last_members(&self) -> &[NodeId] {
         &self.log.epochs().latest().draft.members
     }
 
-    /// Whether the disk of `node` has voted, and must stop in the end because it has no vote in the last epoch.
+    /// Whether the disk of `node` was a voter but has no vote in the last epoch, so that the node must eventually stop.
     pub fn is_removed(&self, node: NodeId) -> bool {
         let member = &self.members[usize::from(node.0)];
         let has_voted = !member.joined || member.promise_sent > View::ZERO;
@@ -205,7 +207,8 @@ impl Ghost {
         self.log.accepted(node, index, VIEW_MAX).map(|(view, _)| view)
     }
 
-    /// Whether members have durable acceptances of at least three views at `index`, and `view` is not the last of them.
+    /// Whether members have durable acceptances of at least three views at `index`, and `view` is below the highest of
+    /// them.
     pub fn is_late_after_three_views(&self, view: View, index: Index) -> bool {
         let views = self.log.accepted_views(index);
         views.clone().count() >= 3 && views.max() > Some(view)
@@ -223,13 +226,13 @@ impl Ghost {
     }
 
     /// Remembers the state of a member whose disk may go back to this moment, because it starts to lie or is copied.
-    /// Everything durable is believed until that happens.
+    /// Until a rollback happens, the ghost treats all reported syncs as durable.
     pub fn save_rollback_point(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
         self.rollback_points.push((self.members[usize::from(node.0)].clone(), self.log.clone()));
     }
 
-    /// Whether a member whose disk may go back has promised a view of its own since it was remembered.
+    /// Whether a member has promised a view of its own since its rollback point was saved.
     pub fn has_campaigned(&self, node: NodeId) -> bool {
         let before = self.rollback_points.iter().find(|(member, _)| member.node() == node);
         before.is_some_and(|(before, _)| self.members[usize::from(node.0)].own_view_promised > before.own_view_promised)
@@ -326,7 +329,8 @@ impl Ghost {
             unknown: entry.unknown,
             certain: entry.certain,
         });
-        // A seal in the page cache only refers to blocks that were durable before it was written.
+        // The seal may exist only in the page cache, but the blocks that it refers to were durable before it was
+        // written.
         let result = match recovered.snapshot {
             Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
             None => self.check_snapshot_durable(node, "recovers", recovered.base),

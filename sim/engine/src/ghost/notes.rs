@@ -10,14 +10,14 @@ impl Ghost {
             Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
             Note::Candidate { view } => self.check_leader(node, view, "is a candidate for"),
             Note::Leading { view, .. } => {
-                self.remember_confirmed(node)?;
+                self.record_confirmed_reads(node)?;
                 self.member(node).volatile.led = Some(view);
                 self.check_leader(node, view, "leads")?;
                 self.check_phase1_quorum(node, view)
             }
             Note::WindowOpened { view, commit_index } => {
                 self.check_leader(node, view, "opens the window of")?;
-                self.begin_stamping(view, commit_index);
+                self.begin_log_time_checks(view, commit_index);
                 self.check_commit_index(node, "WindowOpened", commit_index)
             }
             Note::Promised { view } => {

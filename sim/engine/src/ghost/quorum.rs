@@ -1,5 +1,5 @@
-//! An independent implementation of the quorum systems, derived from their definitions. If the oracle used the core's
-//! code, it would share its mistakes.
+//! An independent implementation of the quorum systems, derived from their definitions. If the oracle used the code in
+//! `core/`, it would share the mistakes of that code.
 
 use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec};
 
@@ -27,7 +27,7 @@ enum Rule {
 }
 
 impl Quorums {
-    /// The quorums of a configuration. Only one with the members `0..n` may have weights or a grid.
+    /// The quorums of a configuration. Only a configuration with the members `0..n` may have weights or a grid.
     pub fn new(configuration: &Configuration) -> Self {
         let members: NodeSet = configuration.members().iter().copied().collect();
         let n = members.len();

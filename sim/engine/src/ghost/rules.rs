@@ -8,7 +8,7 @@ use iosdb_core::{
 };
 
 impl Ghost {
-    /// An acceptance became durable.
+    /// Checks and records an acceptance that has become durable.
     pub(super) fn check_acceptance(
         &mut self,
         node: NodeId,
@@ -38,7 +38,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// A promise leaves, or a message that relies on one.
+    /// Checks that a promise is durable when it is sent, or when a message that relies on it is sent.
     pub(super) fn check_promise_durable(&mut self, node: NodeId, view: View, what: &str) -> Result<(), Finding> {
         self.checks.count(Oracle::Promise);
         if !self.votes(node, view.epoch())? {
@@ -55,8 +55,8 @@ impl Ghost {
         Ok(disks.get(position).map_or(!member.joined, |disk| member.nonce.is_none_or(|nonce| nonce == *disk)))
     }
 
-    /// A member stops permanently. A phase 2 quorum of `epoch` must hold everything before it, and its own disk must
-    /// have no vote there.
+    /// Checks that a member may stop permanently. A phase 2 quorum of `epoch` must hold everything before that epoch,
+    /// and the member's disk must have no vote in it.
     pub(super) fn check_removal(&mut self, node: NodeId, epoch: Epoch) -> Result<(), Finding> {
         self.checks.count(Oracle::Epoch);
         let first = self.log.epochs().of(epoch)?.first;
@@ -69,7 +69,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// No disk that was removed gets a vote in `epoch`, because it may have stopped permanently.
+    /// Checks that no removed disk gets a vote in `epoch`, because its member may have stopped permanently.
     fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
         let before = Epoch(epoch.0 - 1);
         for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
@@ -85,8 +85,8 @@ impl Ghost {
         Ok(())
     }
 
-    /// `node` relies on its own acceptance. It must be durable, or superseded by another durable record of the same
-    /// batch, which is possible because that batch is chosen.
+    /// Checks an acceptance that `node` relies on. The acceptance must be durable. If the batch is chosen, any other
+    /// durable record of the same batch suffices.
     pub(super) fn check_acceptance_durable(
         &mut self,
         node: NodeId,
@@ -109,7 +109,7 @@ impl Ghost {
         self.log.holds(node, index, digest) || self.member(node).committed(index) == Some(digest)
     }
 
-    /// `node` treats a batch as committed.
+    /// Checks that a batch that `node` treats as committed is chosen.
     pub(super) fn check_chosen(
         &mut self,
         node: NodeId,
@@ -139,9 +139,9 @@ impl Ghost {
         ))
     }
 
-    /// A snapshot became durable. It must cover a chosen prefix and hold the state that this prefix produces
-    /// everywhere. All snapshots of an index must have the same bytes, because the state hash does not cover a pending
-    /// configuration, and because one member may finish the transfer of another.
+    /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that this prefix
+    /// produces everywhere. All snapshots of an index must have the same bytes, because the state hash does not cover a
+    /// pending configuration, and because one member may finish a snapshot transfer that another member began.
     pub(super) fn check_snapshot(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
         let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
@@ -155,7 +155,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// `node` has, or offers, this state at `index`.
+    /// Checks that the state hash that `node` has or offers at `index` equals the hash from executing the log.
     pub(super) fn check_state_hash(
         &mut self,
         node: NodeId,
@@ -224,8 +224,8 @@ impl Ghost {
         Err((Oracle::Leadership, format!("{node} leads {view}, which only {promised} have promised durably")))
     }
 
-    /// An identity is durable. If it names a new epoch, the member must have everything before it, and know that as
-    /// committed.
+    /// Checks an identity record that has become durable. If it names a new epoch, the member must hold every batch
+    /// before that epoch, and must have recorded them as committed.
     pub(super) fn check_epoch_entry(&mut self, node: NodeId, identity: &Identity) -> Result<(), Finding> {
         let epoch = identity.promised.epoch();
         if epoch <= self.member(node).promised.epoch() {
@@ -270,15 +270,17 @@ impl Ghost {
         Err((Oracle::Bounds, format!("{node}: {name} holds {length}, its bound is {limit}")))
     }
 
-    /// A leader relies on its lease for a read that has just arrived. No other leader may have been elected by now. A
-    /// phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock error.
+    /// Checks that a leader may rely on its lease for a read that has just arrived. No other leader may have been
+    /// elected by now. A phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock
+    /// error.
     pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
         let view = self.members[usize::from(node.0)].volatile.led.ok_or_else(no_lease)?;
         let epoch_range = self.log.epochs().of(view.epoch())?;
         let (lease, quorums) = (epoch_range.lease().ok_or_else(no_lease)?, &epoch_range.quorums);
-        // Once this epoch is committed, the next one may be active. The lease does not bind its voters.
+        // Once all indexes of this epoch are committed, the next epoch may be active. The lease does not bind the
+        // voters of the next epoch.
         if epoch_range.last.is_some_and(|last| self.members[usize::from(node.0)].volatile.applied >= last) {
             return Err((
                 Oracle::Read,
@@ -287,8 +289,8 @@ impl Ghost {
         }
         let at = self.events;
         self.members[usize::from(node.0)].volatile.leased = Some(at);
-        // A member that has entered a later epoch knows that this one is over. Then the read waits for its last index,
-        // and is confirmed again.
+        // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
+        // The read then waits for the last index of this epoch, and is confirmed again.
         let promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()

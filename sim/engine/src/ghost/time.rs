@@ -1,7 +1,8 @@
-//! Checks of log time: the stamps that leaders assign, their progress, and that no session expires too early.
+//! Checks of log time: the timestamps (*stamps*) that leaders assign to batches, how fast they advance, and when
+//! sessions expire.
 //!
-//! A new leader must continue from the log time after executing everything that it recovered. If it forgets this, or
-//! counts a long sleep as one step, all replicas still agree, so comparing replicas does not reveal the mistake.
+//! A new leader must continue from the log time that results from executing all recovered entries. If it forgets this,
+//! or counts a long sleep as one step, all replicas still agree, so comparing replicas does not reveal the mistake.
 
 use super::{Finding, Ghost, log::Outcome};
 use crate::oracle::Oracle;
@@ -19,13 +20,14 @@ pub(super) struct Stamps {
     /// The batch at which log time lagged most behind real time. From it to any later batch, log time may not advance
     /// by more than the real time that passed.
     baseline: Option<TimeSample>,
-    /// For each view: index and time of the latest stamp, initially those at which the leader took over.
+    /// For each view: index and time of the latest stamp, or the commit index and log time at which the leader took
+    /// over if it has issued no stamp yet.
     last_stamp: BTreeMap<View, (Index, Time)>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
     /// Sessions that expired in the batch that a member is currently executing.
     expired: Vec<(NodeId, SessionId)>,
-    /// The index at which a restored cluster has started, and the number that session ids have for it.
+    /// The index at which a restored cluster has started, and the number that stands for this index in session ids.
     pub(super) start: Option<(Index, u64)>,
 }
 
@@ -60,15 +62,16 @@ impl Stamps {
         Ok(())
     }
 
-    /// `node` has finished the batch, or has restarted.
+    /// Forgets the sessions that `node` expired in its current batch. Called when it finishes the batch or restarts.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.expired.retain(|(on, _)| *on != node);
     }
 }
 
 impl Ghost {
-    /// A leader has executed everything up to `commit_index` and issues stamps from now on.
-    pub(super) fn begin_stamping(&mut self, view: View, commit_index: Index) {
+    /// Begins to check the stamps of `view`. Its leader has executed everything up to `commit_index` and issues stamps
+    /// from now on.
+    pub(super) fn begin_log_time_checks(&mut self, view: View, commit_index: Index) {
         let found = if commit_index == Index::ZERO {
             Some(Time::ZERO)
         } else {
@@ -79,8 +82,8 @@ impl Ghost {
         }
     }
 
-    /// A batch is sent for the first time in `view`. Its stamp must follow the previous one by at most one step for
-    /// each index.
+    /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below the previous
+    /// one, and may exceed it by at most `STAMP_STEP_MAX` per index.
     pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
         let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.last_stamp.get_mut(&view)) else { return Ok(()) };
         let (stamp, (at, before)) = (stamp.time, *last);
@@ -127,7 +130,7 @@ impl Ghost {
         let sample = TimeSample { real: self.log.proposed_at(index, digest).unwrap_or(now), log: log_time };
         let baseline = *self.stamps.baseline.get_or_insert(sample);
         let (real, log) = (sample.real.since(baseline.real), log_time.since(baseline.log));
-        // If the stamp did not count, log time equals that of the previous batch.
+        // If the batch's stamp was ignored, log time equals that of the previous batch and needs no check.
         if log_time > before && log > self.max_clock_advance(real) {
             let clocks = self.describe_clocks();
             return Err((Oracle::LogTime, format!("{node} at {index}: {log} of log time in {real}, with {clocks}")));
@@ -151,7 +154,7 @@ impl Ghost {
     }
 
     /// Checks the sessions that `node` expired in the batch `sample`, at its first execution. Each must have sent no
-    /// request for its full lifetime, both in log time and in real time. Other activity only extend the lifetime.
+    /// request for its full lifetime, both in log time and in real time. Other activity only extends the lifetime.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(on, _)| *on == node).map(|(_, session)| *session);
         for session in expired {

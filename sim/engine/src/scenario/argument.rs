@@ -179,7 +179,7 @@ impl Argument for Option<Index> {
 
 /// An argument that is one of a few words.
 pub(crate) trait Keyword: Copy + PartialEq + 'static {
-    /// What the words are the names of, for errors.
+    /// What the keywords stand for; used in error messages.
     const WHAT: &'static str;
     const WORDS: &'static [(&'static str, Self)];
 
@@ -239,9 +239,9 @@ pub struct FaultDuration {
 /// The recurrence of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Flap {
-    /// The total number of times, at least 2.
+    /// How many times the fault occurs in total; at least 2.
     pub times: u32,
-    /// The pause between two times.
+    /// The pause between two occurrences.
     pub gap: Span,
 }
 

@@ -221,7 +221,7 @@ fn liveness(scenario: &Scenario) -> Result<(), String> {
 }
 
 impl Scenario {
-    /// The members that heal for the liveness phase; empty if the scenario has none.
+    /// The stable members, which heal for the liveness phase; empty if the scenario has no such phase.
     pub fn core(&self) -> Vec<NodeId> {
         match &self.liveness {
             Liveness::Off => Vec::new(),

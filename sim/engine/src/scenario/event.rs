@@ -94,7 +94,8 @@ impl MessageKind {
     ];
 }
 
-/// Former names of messages and events, with the current ones. Committed scenarios use them, so they stay valid.
+/// Former names of messages and events, each with its current name. Scenario files in the repository use the former
+/// names, so these stay valid.
 const FORMER_NAMES: [(&str, &str); 7] = [
     ("Canvass", "PreVote"),
     ("CanvassReply", "PreVoteReply"),

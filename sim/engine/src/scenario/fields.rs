@@ -1,4 +1,5 @@
-//! Directives of the form `name key=value ...`. One table for each record serves parsing, printing and suggestions.
+//! Directives of the form `name key=value ...`. Each record has one table of keys, which is used for parsing, printing
+//! and spelling suggestions.
 
 use super::{ClaimKind, Cluster, Disk, Links, Processor, Workload};
 use crate::scenario::faults::Writes;

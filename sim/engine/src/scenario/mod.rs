@@ -68,7 +68,7 @@ pub struct Scenario {
     pub expect: Expect,
     /// Members, clients and their settings.
     pub cluster: Cluster,
-    /// The key of every random decision.
+    /// The seed from which every random decision is derived.
     pub seed: u64,
     /// Links between members.
     pub network: Links,
@@ -132,8 +132,8 @@ pub struct Cluster {
     pub options: Options,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
-    /// The maximum number of members that each client initially knows; it learns the others from them. If a client does
-    /// not know all members, it knows members of the core, because others may be down for ever.
+    /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
+    /// client does not know all members, the ones it knows are stable members, because the others may be down for ever.
     pub known_members: u8,
     /// The timeout of one attempt. After it, the client retries with another member.
     pub client_retry: Span,
@@ -195,8 +195,8 @@ pub struct Links {
     pub drop: u32,
     /// Probability that a message is delivered twice, with independent delays.
     pub duplicate: u32,
-    /// Probability that a message is overtaken: delayed by up to ten times `delay` more, while later messages on the
-    /// link continue.
+    /// Probability that a message is overtaken: it gets an extra delay of up to ten times `delay`, while later messages
+    /// on the link continue.
     pub reorder: u32,
     /// Probability that a message is delivered a second time after `late_by`.
     pub late: u32,
@@ -209,7 +209,7 @@ pub struct Links {
     pub queue: u32,
     /// Bytes per second in each direction of each link; 0 for no limit.
     pub bandwidth: u64,
-    /// Bytes that may wait for that bandwidth. Further messages are lost.
+    /// The number of bytes that may queue for the link's bandwidth. Further messages are lost.
     pub buffer: u64,
 }
 
@@ -287,13 +287,14 @@ impl Processor {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Liveness {
     Off,
-    /// The core heals: its nodes restart and resume, links among them and with clients work, and disks and clocks work
-    /// normally. All other faults are permanent. The core must repair itself without client traffic. Then all
-    /// operations that clients have begun must finish. The bound applies to each of the two.
+    /// The stable members (the scenario's `core`) heal: they restart and resume, links among them and with clients
+    /// work, and their disks and clocks work normally. All other faults are permanent. The stable members must repair
+    /// themselves without client traffic. Then all operations that clients have begun must finish. The time limit
+    /// applies to each of these two stages.
     Core {
-        /// The core's nodes. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.
+        /// The stable members. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.
         nodes: Vec<NodeId>,
-        /// The bound for the repair, and again for the operations.
+        /// The time limit for the repair, and separately for the operations.
         within: Span,
     },
 }

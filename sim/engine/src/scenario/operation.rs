@@ -137,7 +137,8 @@ impl fmt::Display for Verb {
     }
 }
 
-/// A generated workload: operations spread evenly over the clients. Shares apply to each operation independently.
+/// A generated workload: operations spread evenly over the clients. Each share is a probability that applies to each
+/// operation independently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Workload {
     /// The total number of operations.
@@ -169,7 +170,8 @@ pub struct Workload {
     pub claim: ClaimKind,
     /// The number of clients that observe the holder, if there are lockers.
     pub observers: u8,
-    /// Whether recipes get their own faults: clock errors, early timeouts, refused values and compacted watches.
+    /// Whether the clients that run recipes get faults of their own: clock errors, early timeouts, refused values and
+    /// compacted watches.
     pub claim_faults: bool,
     /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
     pub lease: Span,
@@ -293,7 +295,8 @@ impl Workload {
             return match draw(0, 19, 1) {
                 0 | 1 => Verb::Count,
                 2 | 3 => Verb::Exists(name),
-                // A list involves all keys, which makes histories expensive to check. So most runs have none.
+                // A `list` operation involves all keys, which makes histories expensive to check. So most runs have
+                // none.
                 4 if choose.chance(250_000, Stream::Operation, &[u64::MAX]) => {
                     let prefix = if draw(0, 1, 5) == 0 { b"k".to_vec() } else { b"k1".to_vec() };
                     Verb::List { prefix, limit: draw(0, 5, 6) as u32, from: name, keys_only: draw(0, 1, 7) == 0 }

@@ -19,7 +19,7 @@ pub enum Condition {
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.
     Event(Trigger),
     /// `after cX.N`: the N-th operation of a client, counted from 1 in the order of their start, has ended in any way
-    /// (answered, refused, or given up).
+    /// (answered, refused, or abandoned by the client).
     After {
         client: u8,
         /// The operation's number, from 1.
@@ -78,7 +78,7 @@ impl Endpoint {
 /// A decision set by hand instead of being drawn. It applies only in the safety phase.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Override {
-    /// `set delay|drop|duplicate FROM>TO KIND ...`: decides about messages.
+    /// `set delay|drop|duplicate FROM>TO KIND ...`: sets the outcome of matching messages.
     Message {
         /// Any sender if absent.
         from: Option<Endpoint>,
@@ -94,7 +94,7 @@ pub enum Override {
         nth: Option<u32>,
         effect: Delivery,
     },
-    /// `set sync NODE nth=K ...`: decides about a node's disk operation.
+    /// `set sync NODE nth=K ...`: sets the outcome of one disk operation of a node.
     Sync {
         node: NodeId,
         /// The number of the operation over the whole run, from 1, including restarts.
@@ -118,10 +118,10 @@ pub enum Delivery {
 pub enum SyncEffect {
     /// The operation takes exactly this long.
     Latency(Span),
-    /// If the machine loses power before it is done, none of its writes reach the disk.
+    /// If the machine loses power during the operation, none of its writes reach the disk.
     Lost,
-    /// If the machine loses power before it is done, all of its writes reach the disk.
+    /// If the machine loses power during the operation, all of its writes reach the disk.
     Kept,
-    /// If the machine loses power before it is done, each of its writes is torn.
+    /// If the machine loses power during the operation, each of its writes is torn.
     Torn,
 }

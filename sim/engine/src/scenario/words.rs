@@ -17,7 +17,7 @@ impl Word {
         if self.quoted { None } else { std::str::from_utf8(&self.bytes).ok() }
     }
 
-    /// The word as it may have been written.
+    /// The word as it could appear in a scenario file.
     pub fn shown(&self) -> String {
         if self.quoted { quote(&self.bytes) } else { String::from_utf8_lossy(&self.bytes).into_owned() }
     }

@@ -1,7 +1,8 @@
 //! A scenario as lines of text that can be removed and changed.
 //!
 //! Shrinking works on the text because it leaves out default values: removing a word resets a setting to its default,
-//! and the measure is exactly the text that people will read. A draft need not be a valid scenario; parsing it decides.
+//! and the size being minimized is that of the text that people will read. A draft need not be a valid scenario;
+//! parsing shows whether it is.
 
 use crate::scenario::Scenario;
 use iosdb_core::Span;

@@ -5,8 +5,8 @@
 //! by their subject ([`crate::choice`]), so removing one part leaves the others unchanged. That makes delta debugging
 //! (Zeller and Hildebrandt 2002) effective; `passes.rs` describes the order of the steps.
 //!
-//! The measure is the length of the text ([`Size`]). The budget is counted in simulated events, so a scenario shrinks
-//! to the same result on any machine.
+//! The quantity to minimize is the length of the text ([`Size`]). The budget is counted in simulated events, so a
+//! scenario shrinks to the same result on any machine.
 
 mod draft;
 mod moments;
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 
 /// The default number of events that may be simulated: at most about twenty seconds.
 pub const BUDGET: u64 = 8_000_000;
-/// The cost of a run in addition to its events.
+/// The fixed cost of a run, charged to the budget as this many events.
 const RUN_COST: u64 = 200;
 
 /// Runs scenarios. Normally this is a world; tests pass a substitute.
@@ -61,13 +61,13 @@ pub struct Shrunk {
     pub violation: Violation,
     /// The size before and after.
     pub sizes: (Size, Size),
-    /// The number of events in its run.
+    /// The number of events in the run of the shrunk scenario.
     pub events: u64,
     /// The number of runs that were needed.
     pub runs: u64,
     /// Whether the budget was exhausted before the last step.
     pub cut_short: bool,
-    /// Other oracles that smaller runs violated, each with its first scenario.
+    /// Other oracles that smaller runs violated, each with the first scenario that violated it.
     pub others: BTreeMap<Oracle, Scenario>,
 }
 
@@ -160,7 +160,7 @@ impl Shrinker<'_> {
 }
 
 impl Shrunk {
-    /// The comment for the scenario file: the violation, and the origin.
+    /// The comment for the scenario file: the violation, and where the original scenario came from.
     pub fn story(&self, origin: &str) -> String {
         format!("{}\nShrunk from {} lines of {origin}.", self.violation, self.sizes.0.lines)
     }

@@ -8,11 +8,11 @@ use iosdb_core::Span;
 
 /// The number of preceding events that are candidates for a trigger.
 const CANDIDATES_MAX: usize = 6;
-/// Above this count, the trigger names an index instead, because that is easier to read.
+/// If a trigger's `nth` would exceed this value, the trigger names an index instead, which is easier to read.
 const NTH_MAX: u32 = 3;
 
-/// Variants of a timed line of the plan that wait for an event shortly before that time instead, latest event first.
-/// Empty if the line already waits for something else, or starts an operation.
+/// Variants of a plan line that has a fixed time. Each waits instead for an event shortly before that time; the latest
+/// event comes first. Empty if the line already waits for something else, or starts an operation.
 pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Rot(_)) {

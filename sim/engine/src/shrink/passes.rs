@@ -1,8 +1,8 @@
 //! The shrinking passes, in order of decreasing gain.
 //!
 //! 1. End the run at the failure, and remove lines that never acted.
-//! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A random find is often smaller than
-//!    the result of careful reduction.
+//! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A failure found at random is often
+//!    smaller than the result of careful reduction.
 //! 3. Repeat until nothing improves: remove lines, members, clients and operations, and reset settings to their
 //!    defaults.
 //! 4. Round values, and replace times by the protocol events that they stand for.
@@ -17,7 +17,7 @@ use iosdb_core::{QuorumSpec, Span};
 
 /// Maximum number of new tiny runs.
 const TINY_RUNS: u64 = 200;
-/// After this many failures among them, the smallest one is used.
+/// After this many tiny runs have failed, the smallest of them is used.
 const TINY_FAILURES_MAX: usize = 5;
 /// Maximum length of a tiny run.
 const TINY_RUN: Span = Span::secs(1);
@@ -61,8 +61,8 @@ impl Shrinker<'_> {
             self.attempt(&Draft::of(&scenario));
             return;
         }
-        // A violation found at the end may also show in a shorter run. The limit of the liveness phase stays unchanged,
-        // because with too short a limit every run would fail.
+        // A violation found at the end may also show in a shorter run. The time limit of the liveness phase stays
+        // unchanged, because with too short a limit every run would fail.
         for eighths in [1, 2, 4, 6] {
             let mut scenario = self.best.scenario.clone();
             let run = Span(round_up(scenario.run.0 * eighths / 8));
@@ -144,8 +144,8 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Reduces the cluster to three members, the size that readers expect, and raises smaller clusters to three if they
-    /// still fail.
+    /// Resizes the cluster to three members, the size that readers expect. Smaller clusters are enlarged too, if they
+    /// still fail afterwards.
     fn drop_members(&mut self) {
         let mut member = self.best.scenario.cluster.nodes;
         while member > 0 && self.best.scenario.cluster.nodes > 3 {
@@ -269,7 +269,7 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
     });
 }
 
-/// A new run with at most three members, two clients and ten operations. Every second one keeps the cluster's settings,
+/// A new run with at most three members, two clients and ten operations. Every second run keeps the cluster's settings,
 /// in case one of them causes the failure.
 pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     let checks_liveness = of.expect == Expect::Violation(Oracle::Liveness);

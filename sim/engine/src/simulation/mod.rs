@@ -28,7 +28,7 @@ use std::{
     },
 };
 
-/// Random requests that are tried to find writes for an exploration.
+/// The number of random requests that are drawn to find writes for an exploration.
 const REQUESTS: u32 = 1000;
 
 /// The result of [`Simulation::explore`].
@@ -47,7 +47,7 @@ pub struct Broken {
     pub oracle: Oracle,
     /// The observation, and what it contradicts.
     pub text: String,
-    /// The shortest list of steps that leads there.
+    /// The shortest list of steps that leads to the violation.
     pub trail: Box<Trail>,
     /// The steps as an HTML page.
     pub diagram: String,
@@ -100,7 +100,7 @@ impl Simulation {
         let sweep = Sweep { profile: Profile::Swarm, seeds, shard: Shard::WHOLE, jobs: jobs() };
         let failed = AtomicBool::new(false);
         let on_progress = |fails| _ = failed.fetch_or(fails, Ordering::Relaxed);
-        // Threads take seeds in ascending order and finish each, so no lower seed fails.
+        // Threads take seeds in ascending order and finish every seed they start, so no lower failing seed is missed.
         sweep.run(&|| self.world(), &|| failed.load(Ordering::Relaxed), &on_progress).failures.into_iter().next()
     }
 
@@ -128,11 +128,11 @@ impl Simulation {
     /// Searches *every* behaviour of a small cluster of your service: each order, loss, delay and repetition of
     /// messages, elections at any time, and a crash at any write. `docs/exploring.md` says what is left out.
     ///
-    /// `cluster` has settings as in a scenario, such as `snapshot_interval=1`. The search ends after `states` million
+    /// `cluster` has settings as in a scenario, such as `snapshot_interval=1`. The search ends after `millions` million
     /// states; a million takes about 60 MB.
     pub fn explore(&self, cluster: &str, bounds: Bounds, millions: u64) -> Result<Exploration, String> {
         let mut cluster = explore::parsed(&format!("cluster {cluster}"))?.cluster;
-        // No session expires, or the leader would fill the log with batches that only advance time.
+        // Sessions must not expire; otherwise the leader would fill the log with batches that only advance time.
         cluster.session_ttl = TIME_MAX;
         let program = self.program()?;
         let limits = Limits { states: millions * 1_000_000, time: None, jobs: jobs() };

@@ -98,7 +98,7 @@ fn a_correct_service_passes_and_answers_its_clients() {
     let simulation = simulation(None);
     assert_eq!(simulation.find(0..150), None);
     let outcome = simulation.run(&"ios-scenario 1\nworkload ops=40\n".parse().unwrap());
-    // The operations of the workload, and two of each client at the end.
+    // The workload's operations, plus two for each client at the end.
     assert_eq!(outcome.counters.get(crate::outcome::Counter::Answered), 44);
     assert_eq!(outcome.checks.get(Oracle::Linearizability), 1);
 }
@@ -133,7 +133,7 @@ fn exploration_completes_or_finds_shortest_counterexample() {
 #[test]
 fn replies_are_checked_against_the_model_in_log_order() {
     let subject = simulation(None).subject;
-    // The client's number, its request, beginning and end, and the total that it got.
+    // Each call has the client's number, the request, the start and end, and the total that the client got.
     let checked = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
         let replies: Vec<[u8; 8]> = calls.iter().map(|call| call.4.to_le_bytes()).collect();
         let requests: Vec<[u8; 1]> = calls.iter().map(|call| [call.1]).collect();

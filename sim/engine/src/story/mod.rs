@@ -9,7 +9,7 @@ mod narrator;
 use crate::{guard::run_caught, outcome::Outcome, scenario::Scenario, shrink::Draft, world::World};
 use narrator::Narrator;
 
-/// Longer scenarios are not tried line by line; they should be shrunk first.
+/// Scenarios with more lines are not tested line by line; they should be shrunk first.
 const TRIED_LINES_MAX: usize = 64;
 
 /// The explanation of a run.

@@ -17,12 +17,12 @@ use std::{
 
 /// Up to this many operations are described one by one.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
-/// The number of events kept in case the next one is a violation, how many of them are then printed, and the maximum
-/// length of each line.
+/// The number of recent events that are kept in case a violation follows. The next two constants say how many of them
+/// are then printed, and the maximum length of each line.
 const RECENT: usize = 4000;
 const LAST_STEPS: usize = 16;
 const STEP_WIDTH: usize = 160;
-/// If fewer steps concern the index that a violation names, all steps of the named members are printed.
+/// If fewer steps than this concern the index that a violation names, all steps of the named members are printed.
 const FEW_STEPS: usize = 4;
 
 /// Listens to a run and collects the notable events.

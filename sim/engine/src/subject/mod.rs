@@ -47,9 +47,9 @@ impl Random {
 
 /// A service under test, with its request generator and its model.
 pub(crate) struct ServiceUnderTest {
-    /// The service in its first state.
+    /// The service in its initial state.
     pub service: AnyService,
     pub request: Box<dyn Fn(&mut Random) -> Request + Send + Sync>,
-    /// Creates the model in its first state.
+    /// Creates the model in its initial state.
     pub model: Option<Box<dyn Fn() -> Box<dyn Model> + Send + Sync>>,
 }

@@ -16,7 +16,7 @@ pub(crate) struct Call<'a> {
     pub is_read: bool,
     pub request: &'a [u8],
     pub began: u64,
-    /// `u64::MAX` if the client does not know that it was done.
+    /// The position of the operation's end; `u64::MAX` if the client does not know that it was executed.
     pub ended: u64,
     /// The reply, if the client got one.
     pub reply: Option<&'a [u8]>,
@@ -86,7 +86,7 @@ struct Reads<'a> {
 
 struct Read<'a> {
     call: &'a Call<'a>,
-    /// The range of write counts at which the read may take effect.
+    /// The read may take effect after any number of writes in this range.
     from: usize,
     to: usize,
 }

@@ -4,15 +4,15 @@
 //! Two moments are equal if a member takes the same kind of step in the same position, while the other members are in
 //! the same positions in any order. A member's *position* consists of whether it runs, the rank of the views that it
 //! leads and has promised among all current promises, and its acceptance at the first index that is not chosen. So a
-//! deposed leader that still runs, or a batch accepted in two views and chosen in none, are distinct states, and the
-//! tenth request of a healthy leader is not. The abstraction is coarse on purpose: if nearly every moment were new,
-//! searching for new ones would not guide anything.
+//! deposed leader that still runs is a new state, and so is a batch accepted in two views and chosen in none. The tenth
+//! request of a healthy leader is not. The abstraction is coarse on purpose: if nearly every moment were new, searching
+//! for new ones would not guide anything.
 
 use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};
 use iosdb_core::View;
 
-/// Lower ranks than this are not distinguished.
+/// All ranks from this one on count as equal. The highest view has rank 0.
 const LAST_RANK: u64 = 2;
 /// Stands for the absence of a rank.
 const NONE: u64 = LAST_RANK + 1;

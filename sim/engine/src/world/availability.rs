@@ -1,24 +1,25 @@
 //! The availability oracle: a healthy part of the cluster must serve clients while faults continue elsewhere.
 //!
-//! A *core* is a set of members that contains a quorum of each phase. Each of them runs on working hardware with a
-//! complete log, and every link among them delivers in time. An event that violates this for a member or a link is a
-//! *disturbance*. Faults of other members do not count. A new epoch disturbs every member, and those that have not
-//! entered it yet, or have no vote in it, remain disturbed. While nothing disturbs a core:
+//! A *healthy set* (`core` in the code) is a set of members that contains a quorum of each phase. Each of them runs on
+//! working hardware with a complete log, and every link among them delivers in time. An event that breaks these
+//! conditions for a member or a link is a *disturbance*. Faults of other members do not count. A new epoch disturbs
+//! every member, and a member remains disturbed until it has entered that epoch and has a vote in it. While nothing
+//! disturbs a healthy set, these rules hold:
 //!
 //! | rule | within |
 //! | --- | --- |
 //! | a member leads, and a phase 2 quorum follows it | [`World::election_bound`] |
-//! | if the leader is in the core, the whole core follows it | the same |
-//! | then no core member refuses everything for lack of a leader, capacity or disk | the same |
-//! | a core member answers every request | [`World::answer_bound`] |
-//! | a leader outside the core answers every request, or is replaced and refuses it | the sum of both |
+//! | if the leader is in the set, the whole set follows it | the same |
+//! | then no member of the set refuses everything for lack of a leader, capacity or disk | the same |
+//! | a member of the set answers every request | [`World::answer_bound`] |
+//! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both |
 //!
 //! And at all times a member that does not lead answers or refuses every request within [`World::answer_bound`],
-//! whatever happens to the others. Only a leader may wait for them. A command may also wait behind a bulk transfer, for
-//! a bounded time.
+//! whatever happens to the others. Only a leader may wait for other members. A command may also wait behind a bulk
+//! transfer, for a bounded time.
 //!
-//! For requests that need a leader, the rules about answers do not apply to a cluster that commits a single one at a
-//! time, because client retries can overload it indefinitely.
+//! For requests that need a leader, the rules about answers do not apply to a cluster that commits only one request at
+//! a time, because client retries can overload such a cluster indefinitely.
 
 use super::{Phase, World, client_driver::OPERATOR, coverage::has_lost_state, network::Arrivals, process::Impairment};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::Scenario, subject::AnyService};
@@ -28,13 +29,13 @@ use iosdb_core::{
 };
 use std::collections::BTreeSet;
 
-/// A message or disk operation is timely within the election timeout divided by this. The usual delays of generated
-/// scenarios are shorter.
+/// A message or disk operation is timely if it takes at most the election timeout divided by this number. The usual
+/// delays of generated scenarios are shorter.
 const TIMELY_DIVISOR: u64 = 8;
-/// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` of the core.
+/// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` in `core/`.
 const RESEND_MAX: u64 = 16;
 /// For how many election timeouts a forwarded command waits behind bulk data, first for its index and then for its
-/// execution: twice `GRACE` of the core.
+/// execution: twice `GRACE` in `core/`.
 const BULK_WAIT_TIMEOUTS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
@@ -49,7 +50,8 @@ pub(super) struct Availability {
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
     nodes: usize,
-    /// For each ordered pair of members: the end of the latest disturbance of the link. On the diagonal: of the member.
+    /// For each ordered pair of members: when the latest disturbance of their link ends. The pair of a member with
+    /// itself holds the disturbance of that member.
     disturbed: Vec<Time>,
     /// The last leader that a phase 2 quorum followed, and when that was observed.
     last_leader: (Option<NodeId>, Time),
@@ -69,7 +71,7 @@ struct MemberService {
     waiting: Vec<Waiting>,
     /// Whether the member has served a request since the cluster was last checked.
     serves: bool,
-    /// For each [`RequestKind`] of request: the refusals since the last one that was served.
+    /// For each [`RequestKind`]: the refusals since the member last served such a request.
     refusals: [Option<RefusalStreak>; 2],
 }
 
@@ -143,7 +145,8 @@ impl Availability {
 
     /// The member receives a request.
     pub(super) fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
-        // A watch is answered when its keys change. An inquiry has the key of the request that it asks about.
+        // These requests are not tracked. A watch is answered only when its keys change. An inquiry has the key of the
+        // request that it asks about.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
             let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
@@ -168,7 +171,7 @@ impl Availability {
         }
     }
 
-    /// The member executes a batch. A large one is bulk data that has passed the disks.
+    /// Records that the member executes a batch. A large batch counts as bulk data, because the disks had to move it.
     pub(super) fn executed(&mut self, id: NodeId, digest: Digest, now: Time) {
         if self.large.contains(&digest) {
             self.transferred(id, now);
@@ -213,9 +216,9 @@ impl World {
         }
     }
 
-    /// Members that contain a quorum of each phase, and that nothing has disturbed since `since`. Empty if there are
-    /// none.
-    fn undisturbed_core(&self, since: Time) -> NodeSet {
+    /// A set of members that contains a quorum of each phase and has been undisturbed since `since`. Empty if no such
+    /// set is found.
+    fn healthy_set(&self, since: Time) -> NodeSet {
         let is_quiet = |from: NodeId, to: NodeId| self.availability.is_undisturbed(from, to, since);
         let mut core: NodeSet =
             self.processes.iter().map(|process| process.id).filter(|id| is_quiet(*id, *id)).collect();
@@ -235,14 +238,15 @@ impl World {
         self.availability.latest_epoch.as_ref().map_or_else(genesis, |(_, configuration)| configuration)
     }
 
-    /// Finds the latest epoch. Disturbs every member if it is new, and otherwise those that have not entered it.
+    /// Finds the latest epoch. If it is new, marks every member as disturbed. Otherwise marks the members that have not
+    /// entered it or have no vote.
     fn observe_epochs(&mut self, now: Time) {
         let before = self.availability.latest_epoch.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
         let running = || self.processes.iter().filter_map(|process| Some((process.id, process.node.as_ref()?)));
         let latest = running().max_by_key(|(_, node)| node.epoch()).filter(|(_, node)| node.epoch() > before);
         let latest = latest.map(|(_, node)| (node.epoch(), node.configuration().clone()));
         let epoch = latest.as_ref().map_or(before, |(epoch, _)| *epoch);
-        // A new disk follows nobody until it has its vote.
+        // A member with a new disk follows no leader until it has a vote.
         let is_behind = |node: &Node<AnyService>| node.epoch() < epoch || !node.votes();
         let behind = running().filter(|(_, node)| latest.is_some() || is_behind(node));
         for id in behind.map(|(id, _)| id).collect::<NodeSet>().iter() {
@@ -255,14 +259,14 @@ impl World {
 
     // ---- Bounds.
 
-    /// How long an undisturbed core may be without a leader: four attempts of two election timeouts each. A follower
+    /// How long a healthy set may be without a leader: four attempts of two election timeouts each. A follower
     /// campaigns between one and two election timeouts after it has last heard from a leader or a candidate. An attempt
     /// fails if two members campaign at once, or if the member lacks too much of the log. Three attempts are enough;
-    /// the fourth leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, it may
-    /// elect a member that lacks entries, and another one after that. A lease that was granted to the last leader, or
-    /// that a restarted member may have granted, delays the first attempt. And if a new leader's first proposals are
+    /// the fourth leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, that quorum
+    /// may elect a member that lacks entries, and another one after that. A lease that was granted to the last leader,
+    /// or that a restarted member may have granted, delays the first attempt. And if a new leader's first proposals are
     /// lost, it resends them a few at a time: for a window of 512, that takes longer than four attempts. Late copies of
-    /// its heartbeats make a dead leader seem alive.
+    /// a dead leader's heartbeats make it seem alive.
     fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
@@ -287,11 +291,11 @@ impl World {
     }
 
     /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
-    /// round, its own round, the current read index request, and its own request. Each times out after an election
-    /// timeout, at the next retry. At a leader, each delegate in turn may time out. And requests may queue: half an
-    /// election timeout is enough to commit a whole window, and a batch may hold only one request. The queue may have
-    /// been longer when a request arrived than it is now. And the no-ops that end an epoch are sent at once: if they
-    /// are lost, requests wait until the last one is resent.
+    /// round, its own round, the current read index request, and its own request. Each of the four times out after an
+    /// election timeout, at the next retry. At a leader, each delegate in turn may time out. And requests may queue:
+    /// half an election timeout is enough to commit a whole window, and a batch may hold only one request. The queue
+    /// may have been longer when a request arrived than it is now. And the no-ops that end an epoch are sent at once:
+    /// if they are lost, requests wait until the last no-op is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
@@ -354,7 +358,7 @@ impl World {
             }
         }
         let bound = self.election_bound();
-        let core = self.undisturbed_core(now - bound);
+        let core = self.healthy_set(now - bound);
         if core.is_empty() {
             return;
         }
@@ -378,12 +382,12 @@ impl World {
     fn check_answers(&mut self, now: Time) {
         let timeout = self.answer_bound();
         let failover = timeout + self.election_bound();
-        let core = self.undisturbed_core(now - timeout);
+        let core = self.healthy_set(now - timeout);
         self.mark_service(core, now - timeout);
         let cluster = &self.scenario.cluster;
         let behind_bulk = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
         let is_overloaded = self.commits_one_by_one();
-        let is_replaced = !self.undisturbed_core(now - failover).is_empty();
+        let is_replaced = !self.healthy_set(now - failover).is_empty();
         for position in 0..self.processes.len() {
             self.postpone_answers(position, now);
             let id = self.processes[position].id;
@@ -414,7 +418,8 @@ impl World {
         }
     }
 
-    /// Requests do not wait while their client or member is paused, nor on a connection that the client has closed.
+    /// Restarts the waiting time of a request while its client or member is paused. Drops requests whose connection the
+    /// client has closed.
     fn postpone_answers(&mut self, position: usize, now: Time) {
         let process = &self.processes[position];
         let is_suspended = process.paused || process.clock.is_frozen(now);
@@ -450,7 +455,7 @@ impl World {
         sometimes!(self.outcome, ServedBesideFaults, serves && is_disturbed && self.phase == Phase::Safety);
     }
 
-    /// The member answers a request.
+    /// Checks a member's answer to a request, and tracks its refusals.
     pub(super) fn check_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
         let now = self.now();
         let (leader, _) = self.availability.last_leader;
@@ -472,7 +477,7 @@ impl World {
             }
             ClientResponse::Refused { refusal, .. } if is_outage(refusal) => {
                 let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
-                // Without requests there is no outage.
+                // A long pause without requests is not an outage, so the streak starts again.
                 if now.since(streak.last) > self.scenario.cluster.options.election_timeout {
                     streak.first = now;
                 }
@@ -485,13 +490,13 @@ impl World {
         }
     }
 
-    /// A member has refused all requests of a kind since `first`.
+    /// Checks that a member may have refused all requests of one kind since `first`.
     fn check_refusals(&mut self, id: NodeId, kind: RequestKind, refusal: &Refusal, first: Time) {
         let (now, bound) = (self.now(), self.election_bound());
         if now.since(first) <= bound {
             return;
         }
-        let core = self.undisturbed_core(now - bound);
+        let core = self.healthy_set(now - bound);
         if core.contains(id) && self.availability.last_leader.0.is_some_and(|leader| core.contains(leader)) {
             let text = format!("nothing disturbed {core}, but {id} has refused every {kind:?} for {bound}: {refusal}");
             self.report_violation(Oracle::Availability, text);

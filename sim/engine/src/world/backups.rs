@@ -1,5 +1,5 @@
-//! Operators that copy a member's snapshot for a backup, block by block. Whatever happens to the member meanwhile, a
-//! complete copy is a state that can be restored.
+//! Operators that back up a member's snapshot, block by block. A complete copy must be restorable, whatever happens to
+//! the member during the copy.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{coverage::Mark, oracle::Oracle};
@@ -18,7 +18,7 @@ const RETRIES_MAX: u32 = 100;
 /// A backup in progress.
 #[derive(Debug, Default)]
 pub struct BackupCopy {
-    /// Distinguishes this copy from earlier ones, whose late answers do not count.
+    /// Distinguishes this copy from earlier copies, so that late answers to them are ignored.
     number: u64,
     from: Option<(NodeId, DurableSnapshot)>,
     stream: Vec<u8>,
@@ -46,7 +46,7 @@ impl World {
         Some(ClientRequest::new(self.backup.tag(), Admin::Snapshot { above }))
     }
 
-    /// The operator sends its next request, unless the member cannot take it.
+    /// The operator sends its next request, unless the member is down or paused.
     pub(super) fn ask_for_backup(&mut self, node: NodeId, request: ClientRequest) {
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && !process.paused {

@@ -1,10 +1,11 @@
 //! Clients that move money between accounts, and the check that each request took effect atomically.
 //!
 //! - A transfer changes two accounts in one request, so the sum of all accounts is zero after every revision.
-//! - Some requests fail at their second operation. If the first one took effect, the sum shows it.
+//! - Some requests fail at their second operation. If their first operation takes effect anyway, the sum is no longer
+//!   zero.
 //! - Two keys share a lease. They are created and deleted together.
-//! - Nobody refreshes these leases. So each ends at one log time, whatever happens to members, and its keys exist until
-//!   then and no longer.
+//! - Nobody refreshes these leases. So each lease ends at a fixed log time, whatever happens to members, and its keys
+//!   exist until then and no longer.
 //! - A read at an earlier revision returns the accounts as they were at that revision.
 
 use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
@@ -19,16 +20,16 @@ use iosdb_store as store;
 use iosdb_store::{Event, Keys, List, Operation, Range, Reply, Store, encode, encode_list};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The accounts. Their values are numbers.
+/// The key prefix of the accounts. Their values are numbers.
 const ACCOUNTS: &[u8] = b"account/";
-/// The pairs of keys that share a lease. The last byte distinguishes the two.
+/// The key prefix of the pairs of keys that share a lease. The two keys of a pair differ in their last byte.
 const PAIRS: &[u8] = b"pair/";
 /// The first operation id and lease id.
 const FIRST_ID: u64 = 1 << 60;
 /// The maximum number of requests of a client.
 const REQUESTS_MAX: u64 = 40;
 
-/// Whether only bank clients change this key.
+/// Whether this is one of the keys that only bank clients change.
 pub fn is_bank_key(key: &[u8]) -> bool {
     key.starts_with(ACCOUNTS) || key.starts_with(PAIRS)
 }
@@ -38,7 +39,7 @@ pub fn is_bank_key(key: &[u8]) -> bool {
 pub struct BankClient {
     /// The number of requests, over all incarnations.
     begun: u64,
-    /// The revision at which the last request reads, if it does.
+    /// The revision at which the last request reads; `None` if that request is a write.
     at: Option<Revision>,
     /// A lease that was granted for the next pair.
     lease: Option<LeaseId>,
@@ -51,7 +52,7 @@ pub struct Ledger {
     sum: i64,
     /// The pairs of which one key exists and the other does not.
     incomplete_pairs: BTreeSet<Vec<u8>>,
-    /// The leases of pairs, each with one of its keys, and the log time at which it ends once that is known.
+    /// For each lease of a pair: one of its keys, and the log time at which the lease ends, once that is known.
     leases: BTreeMap<LeaseId, (Vec<u8>, Option<Time>)>,
 }
 
@@ -69,7 +70,7 @@ impl Ledger {
         }
     }
 
-    /// The rule that is broken after all changes of a revision.
+    /// Describes the violated rule, if any. Called after the last change of a revision.
     fn violation(&self) -> Option<String> {
         if self.sum != 0 {
             return Some(format!("the sum of all accounts is {}, so a request took effect in part", self.sum));
@@ -78,8 +79,8 @@ impl Ledger {
         Some(format!("of the keys {half}, which share a lease, only one exists"))
     }
 
-    /// Compares the leases with the state of the member that has executed the latest changes. Returns the rule that is
-    /// broken.
+    /// Compares the leases with the state of the member that has executed the latest changes. Returns the violated
+    /// rule, if any.
     fn lease_violation(&mut self, store: &Store, log_time: Time) -> Option<String> {
         let mut violation = None;
         self.leases.retain(|lease, (key, known)| {
@@ -156,7 +157,7 @@ impl World {
                 encode(&[&keys[0], &keys[1]].map(|key| Operation::put_with_lease(key, b"", lease)))
             }
             (_, 0..4) => encode(&[withdraw, Operation::Increment { key: &to, by }]),
-            // There is no such lease.
+            // This lease does not exist, so the second operation fails.
             (_, 4..6) => encode(&[withdraw, Operation::put_with_lease(&to, b"1", LeaseId(FIRST_ID - 1))]),
             (_, 6) => {
                 let lease = LeaseId(FIRST_ID + (u64::from(client_id) << 32) + number);
@@ -164,7 +165,7 @@ impl World {
                 encode(&[Operation::Grant { lease, ttl: Span::millis(draw(100, 1000, 4)) }])
             }
             _ => {
-                // A restored cluster has no revision before its first change either.
+                // Stay within the recorded changes: a restored cluster has no revisions before its first change.
                 let back = (iosdb_checker::history::store::changes(latest) - 1).min(100);
                 let at = Revision(draw(latest.0 - back, latest.0, 5));
                 client.bank_client.at = Some(at);
@@ -187,7 +188,8 @@ impl World {
         })
     }
 
-    /// Whether a client's output is the outcome of a transfer. If so, it is checked, and the next one follows.
+    /// Whether a client's output is the outcome of a transfer. If so, checks the outcome and schedules the next
+    /// transfer.
     pub(super) fn end_transfer(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let ClientOutput::Complete { operation, outcome } = output else { return false };
         if operation.0 < FIRST_ID {
@@ -218,7 +220,7 @@ impl World {
         true
     }
 
-    /// Checks changes that this member is the first to execute. `events` contains all changes of each revision in it.
+    /// Checks changes that this member is the first to execute. `events` consists of whole revisions.
     pub(super) fn check_ledger(&mut self, id: NodeId, events: &[u8]) {
         if self.scenario.workload.bank_clients == 0 {
             return;
@@ -266,7 +268,7 @@ mod tests {
         assert!(ledger.violation().is_some());
     }
 
-    /// Executes a request. Returns the rule about leases that is broken afterwards.
+    /// Executes a request. Returns the lease rule that is violated afterwards, if any.
     fn apply(store: &mut Store, ledger: &mut Ledger, log_time: Time, operation: Operation<'_>) -> Option<String> {
         let at = Applied { index: Index(1), position: 0, log_time, caller: Default::default() };
         store.advance(&at);

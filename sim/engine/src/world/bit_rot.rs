@@ -120,8 +120,9 @@ impl World {
         has_records
     }
 
-    /// A group commit of a node that had a damaged disk is done. If the node reports that it is complete, its disk is
-    /// clean again, because a group commit takes all records that wait, and nothing else waits for the disk.
+    /// Called when a node with a damaged disk has finished a group commit. If the node reports that its log and state
+    /// are complete, its disk counts as clean again. The repairs are durable by then, because a group commit writes all
+    /// waiting records and no other disk operation is pending.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
         let waits = process.paused

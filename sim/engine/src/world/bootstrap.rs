@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// The state of the backup that the cluster begins with: that of an empty service. Gives the ghost the index at
+    /// Creates the backup that the cluster starts from: the state of an empty service. Tells the ghost the index at
     /// which the cluster continues.
     fn backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
         let state = self.initial_state(configuration);
@@ -39,15 +39,16 @@ impl World {
         state
     }
 
-    /// The time of day on the machine of a member. The clocks are up to weeks apart, and change with each restart. Each
-    /// is a multiple of `DISTANCE`, which histories omit.
+    /// The time of day on the machine of a member. The clocks of different machines are up to weeks apart, and change
+    /// with each restart. Each time is based on a multiple of `RESTORE_GAP`, which histories omit.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
         let distances = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
         Input::TimeOfDay { unix_ns: (distances * RESTORE_GAP + 1) * 1000 }
     }
 
-    /// Tells the checks where revisions and session ids continue, when the first member has executed the start.
+    /// Once the first member has executed the start of a restored cluster, tells the checks the number at which
+    /// revisions and session ids continue.
     pub(super) fn observe_start(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin
             && self.ghost().start(index, first)

@@ -1,7 +1,8 @@
-//! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], its pieces and their echoes.
+//! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], the pieces into which it cuts messages, and
+//! their acknowledgements (*echoes*).
 //!
-//! A message enters the network with its last piece, and meets the usual faults there. Pieces and echoes are never
-//! lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
+//! A message enters the network with its last piece, and is then subject to the usual faults. Pieces and echoes are
+//! never lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
 //! connection has a new outbox, and everything in the old one is lost.
 
 use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
@@ -55,7 +56,7 @@ impl World {
         &mut self.resources.lanes[usize::from(from.0) * self.processes.len() + usize::from(to.0)]
     }
 
-    /// A member's connection to a peer has ended, or a new one begins.
+    /// Empties the lane when a member's connection to a peer ends or a new one begins.
     pub(super) fn reset_lane(&mut self, from: NodeId, to: NodeId) {
         if self.resources.are_finite {
             let outbox = Outbox::new(&self.scenario.cluster.options);

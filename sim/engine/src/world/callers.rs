@@ -1,8 +1,8 @@
-//! The callers of simulated writes, and the check that each write keeps its own through forwarding, retries and
+//! The callers of simulated writes, and the check that each write keeps its caller through forwarding, retries and
 //! restarts.
 //!
 //! The caller is a function of session and sequence number. So one session has several callers, as in the gateway, and
-//! the check needs no memory.
+//! the check needs no state.
 
 use super::World;
 use crate::oracle::Oracle;
@@ -18,7 +18,7 @@ static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
     [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
 });
 
-/// Two writes in a row have the same caller, so that batches have neighbours that share one.
+/// Pairs of consecutive writes have the same caller, so that some adjacent commands in a batch share a caller.
 fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
     let number = (session.index.0 ^ u64::from(session.position)).wrapping_add(sequence.0 / 2);
     &CALLERS[(number % CALLERS.len() as u64) as usize]
@@ -35,7 +35,7 @@ pub(super) fn identify(mut input: Input) -> Input {
     input
 }
 
-/// Describes the first write in a batch that has another caller than it was sent with.
+/// Describes the first write in a batch whose caller differs from the caller that it was sent with.
 fn wrong_caller(batch: &Batch) -> Option<String> {
     batch.calls().find_map(|(found, command)| {
         let Command::Request { session, sequence, .. } = command else { return None };

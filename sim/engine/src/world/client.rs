@@ -43,7 +43,7 @@ pub struct SimClient {
     pub generated: u32,
     /// Positions in the history of operations that have not ended.
     pub pending: Vec<usize>,
-    /// Operations of the liveness phase that are still to be done.
+    /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations: u8,
     /// The watches of the current process.
     pub watches: BTreeMap<WatchId, SimWatch>,
@@ -64,8 +64,8 @@ pub struct Call {
 }
 
 impl Call {
-    /// Handles the answer to a connection attempt. Returns the input for the client, or `None` if it no longer waits
-    /// for that attempt.
+    /// Handles the answer to a connection attempt. Returns the input for the client, or `None` if the client no longer
+    /// waits for that attempt.
     pub fn answered(&mut self, endpoint: usize, attempt: u32, connection: Option<ConnectionId>) -> Option<ClientInput> {
         if !self.is_connecting || self.attempt != attempt {
             return None;
@@ -94,7 +94,8 @@ pub struct SimConnection {
     pub closed: bool,
 }
 
-/// Information about an operation in addition to its history entry, which has the same position.
+/// Details of an operation that its history entry lacks. The record and the entry have the same position in their
+/// lists.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationRecord {
     pub client: u8,

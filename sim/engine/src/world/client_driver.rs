@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// A new client and the members it initially knows. Each client lists them starting from a different one.
+    /// A new client and the members it initially knows. Each client lists them starting from a different member.
     fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
         let Cluster { client_retry: try_timeout, before_force, .. } = self.scenario.cluster;
         let options = ClientOptions { try_timeout, suggest_election_after: before_force, ..ClientOptions::default() };
@@ -195,7 +195,8 @@ impl World {
         }
     }
 
-    /// A client stops or resumes accepting responses. Only some members notice.
+    /// A client stops or resumes accepting responses. Only a random half of its connections report this to their
+    /// member.
     pub(super) fn change_flow(&mut self, client_id: u8) {
         let now = self.now();
         for call in &self.clients[usize::from(client_id)].calls {
@@ -254,7 +255,7 @@ impl World {
         }
     }
 
-    /// Breaks all connections to an incarnation that has ended. Clients learn it if the machine can still send.
+    /// Breaks all connections to an incarnation that has ended. Clients are notified if the machine can still send.
     pub(super) fn break_connections(&mut self, node: (NodeId, IncarnationNumber)) {
         for position in 0..self.connections.len() {
             let state = self.connections[position];
@@ -324,7 +325,7 @@ impl World {
                         }
                         input
                     }
-                    // The client no longer waits for this connection, so its machine resets it.
+                    // The client no longer waits for this connection, so its machine resets the connection.
                     None => return connection.into_iter().for_each(|connection| self.close_connection(connection)),
                 }
             }
@@ -392,7 +393,8 @@ impl World {
                 let node = named.expect("members say nothing untrue about members");
                 assert_eq!(endpoint.0, client.members.len(), "nobody moves, so no address is learned twice");
                 client.members.push(node);
-                // A connection attempt by an earlier incarnation of the client may still be in flight with this number.
+                // Never shrink the list: an earlier incarnation of the client may still have a connection attempt in
+                // flight for a later endpoint.
                 let calls = client.calls.len().max(endpoint.0 + 1);
                 client.calls.resize(calls, Call::default());
                 self.outcome.counters.count(Counter::AddressesLearned);
@@ -491,7 +493,7 @@ impl World {
         self.send_operation(client_id, (execution_mode, encode(&operation)), verbs, origin, &operation);
     }
 
-    /// A client submits a request. `verbs` stand for it in the history, and `text` in the trace.
+    /// A client submits a request. The history records it as `verbs`, and the trace as `text`.
     pub(super) fn send_operation(
         &mut self,
         client_id: u8,
@@ -517,7 +519,7 @@ impl World {
         let payload = request.clone();
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
         let deadline = match (origin, self.phase) {
-            // An operation of the liveness phase must be done, so it has no deadline before the end of the phase.
+            // An operation of the liveness phase must succeed, so it has no deadline before the end of the phase.
             (Origin::Fresh, Phase::Liveness(bound)) => bound,
             _ => invoked + self.scenario.cluster.client_deadline,
         };
@@ -582,7 +584,7 @@ impl World {
         self.after_operation(client_id, number, origin, done);
     }
 
-    /// Schedules the successors of an operation, regardless of its outcome.
+    /// Schedules whatever follows an operation, regardless of its outcome: plan lines, and the client's next operation.
     fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, done: bool) {
         let now = self.now();
         for line in self.plan.ended(client_id, number) {

@@ -43,7 +43,8 @@ impl Clock {
         self.jumped = true;
     }
 
-    /// A new process reads the clock. It does not know the readings of the previous process, so they no longer bind it.
+    /// Called when a new process starts. It does not know the readings of the previous process, so its own readings may
+    /// be earlier.
     pub fn on_process_start(&mut self, now: Time) {
         if self.jumped {
             self.last_reading = self.last_reading.min(self.at(now));

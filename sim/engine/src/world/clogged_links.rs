@@ -42,8 +42,8 @@ impl World {
         }
     }
 
-    /// Schedules everything that waited on links that are no longer clogged: now, in order of arrival, before newer
-    /// messages.
+    /// Schedules the items that waited on links that are no longer clogged. They are delivered now, in order of arrival
+    /// and before newer messages.
     pub(super) fn release_unclogged(&mut self) {
         let now = self.now();
         for (link, item) in std::mem::take(&mut self.stuck) {

@@ -9,7 +9,7 @@ use iosdb_core::{
 };
 
 impl World {
-    /// A node reports a trace event; its consequences have not been performed yet.
+    /// Marks the situations that a node's trace event shows. Called before the consequences of the event are performed.
     pub(super) fn mark_note(&mut self, id: NodeId, note: &Note) {
         match note {
             Note::Leading { recovered, .. } => self.mark_leader(id, *recovered),
@@ -27,7 +27,8 @@ impl World {
             Note::SteppedDown { why, .. } => self.outcome.marks.saw(why),
             Note::Committed { index, how, .. } => {
                 self.outcome.marks.saw(how);
-                // Everything before this index is executed but the index itself is not, so other work is done first.
+                // Everything before this index is executed but the index itself is not, so the node has deferred its
+                // execution.
                 sometimes!(self.outcome, ExecutesLater, self.applied(id).next() == *index);
             }
             Note::Ignored(reason) => self.outcome.marks.saw(reason),
@@ -120,7 +121,7 @@ impl World {
         sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(higher));
     }
 
-    /// The core is about to heal.
+    /// Called just before the stable members are healed.
     pub(super) fn mark_healing(&mut self) {
         let core = self.budget.core();
         let outside =

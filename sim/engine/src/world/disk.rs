@@ -1,4 +1,4 @@
-//! A simulated disk: durable bytes, page cache, and the effect of crashes on the difference.
+//! A simulated disk: durable bytes, page cache, and the effect of crashes on unsynced data.
 //!
 //! ```text
 //!  submit          in flight, one after the other for each file; the first of each file is *running*
@@ -9,16 +9,16 @@
 //! ```
 //!
 //! A file consists of its durable bytes and, separately, its unsynced writes in order. A reader sees the unsynced
-//! writes on top. Nothing is copied at a crash, so an incarnation that relies on data it has merely read can lose them
-//! in a later power loss. Directory entries are durable independently: a file whose creation was never completed may
-//! vanish, and one whose removal was never completed may come back. Completing any creation or removal syncs its
-//! directory.
+//! writes applied over the durable bytes. A process crash makes nothing durable, so data that the next incarnation has
+//! merely read can still be lost in a later power loss. Directory entries are durable independently: a file whose
+//! creation was never completed may vanish, and one whose removal was never completed may come back. Completing any
+//! creation or removal syncs its directory.
 //!
 //! Bytes that were never written read as zeros and are not stored: files are created full of zeros.
 //!
 //! *Latent* sectors are unreadable until something in them is written again.
 //!
-//! A disk that *lies* reports syncs that it does not perform. The next power loss sets it back to its state at the
+//! A disk that *lies* reports syncs that it does not perform. The next power loss resets the disk to its state at the
 //! beginning of the lie. If the process dies in another way first, the lie ends without loss.
 //!
 //! A *copy* is a backup taken by reading all files at one moment.
@@ -40,7 +40,7 @@ pub enum Persistence {
     Lost,
     /// All of it reached the disk.
     Kept,
-    /// Part of it did; the bits select which.
+    /// Part of it reached the disk; the random bits select which part.
     Torn(u64),
 }
 
@@ -173,8 +173,8 @@ impl SimDisk {
         runs
     }
 
-    /// Completes an operation successfully: its writes are durable. Returns it with the operation that runs next on its
-    /// file.
+    /// Completes an operation successfully: its writes are durable. Returns its action, and the id and latency of the
+    /// next operation on the same file.
     pub fn complete(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
         let operation = self.take_pending(op);
         self.perform(&operation);
@@ -228,7 +228,8 @@ impl SimDisk {
         crash_damage
     }
 
-    /// Durable bytes of a file, to choose damage from. Shorter than `length` at the end of the file.
+    /// Reads durable bytes of a file, so that the caller can damage them. The result is shorter than `length` at the
+    /// end of the file.
     pub fn durable(&self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
         match self.files.iter().find(|file| file.id == id) {
             Some(file) => file.stored(offset, length),
@@ -280,8 +281,8 @@ impl SimDisk {
         }
     }
 
-    /// Ends an operation for lack of space: only its first steps were made, as `progress` decides, and none were
-    /// synced.
+    /// Fails an operation for lack of space. `progress` decides how many of its first steps were performed. None of
+    /// them is synced.
     pub fn fail_out_of_space(
         &mut self,
         op: OpId,
@@ -395,8 +396,8 @@ impl SimDisk {
         self.put(File { id, entry, size, image: Extents::default(), unsynced: Vec::new(), latent: Vec::new() })
     }
 
-    /// Gives the contents of `old` to a new name. The two share their blocks, so a sync of one is a sync of the other.
-    /// If part of `old` is unreadable, the new file starts empty.
+    /// Creates the file `id` with the contents of `old`. The two files share their blocks, so syncing one syncs the
+    /// other. If part of `old` is unreadable, the new file starts empty.
     fn reuse_file(&mut self, id: FileId, old: FileId, entry: DirEntry) -> &mut File {
         let mut file = self.find(old).expect("only files that were created are used again").clone();
         if !file.latent.is_empty() {
@@ -439,7 +440,7 @@ impl SimDisk {
 }
 
 impl PendingOp {
-    /// The number of steps between which a process crash can fall.
+    /// The number of steps of the operation. A process may crash between any two of them.
     fn steps(&self) -> usize {
         match &self.action {
             DiskAction::Create { .. } | DiskAction::Reuse { .. } => 2,

@@ -1,7 +1,7 @@
 //! The loop around a node: the next input, one step, its outputs one by one, and the next deadline.
 //!
 //! A line of the plan may stop the node between any two outputs; the remaining outputs are then never performed. A
-//! node's deadline takes at most two queue items: one for the end of the loop iteration and one for its timer.
+//! node's deadline takes at most two queue items: one for the end of the loop iteration and one for the timer.
 //! Deadlines are usually postponed, so the timer may fire early; it is then rescheduled and does not count as an event.
 
 use super::{
@@ -174,7 +174,7 @@ impl World {
         }
     }
 
-    /// Delivers a message, after the lines that its arrival triggers.
+    /// Runs the plan lines that the arrival of a message triggers, and then delivers the message.
     fn receive(&mut self, to: NodeId, subject: Subject, peer: Option<NodeId>, input: Input) {
         let Subject { kind, view, index } = subject;
         if let (MessageKind::Accept | MessageKind::Accepted, Some(view), Some(index)) = (kind, view, index) {
@@ -250,14 +250,14 @@ impl World {
         process.is_running() && process.incarnation == incarnation
     }
 
-    /// Triggers the lines that wait for this event. Returns whether the node has survived them. Inlined because in
-    /// nearly all cases this is a single test, and `event` need not even be constructed.
+    /// Triggers the plan lines that wait for this event. Returns whether the node has survived them. Inlined because in
+    /// nearly all cases it only tests one bit, and `event` need not even be constructed.
     #[inline(always)]
     fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         !self.plan.wants(event.kind, before) || self.trigger_lines(event, before)
     }
 
-    /// Rare but called from many places, so it is kept out of the hot path.
+    /// Runs the triggered plan lines. This is rare, but has many call sites, so it is kept out of the hot path.
     #[cold]
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
@@ -323,7 +323,7 @@ impl World {
         is_alive && self.trigger(&plain(EventKind::Outputs), false)
     }
 
-    /// Sends a message to each receiver. A crash may fall between any two of them.
+    /// Sends a message to each receiver. A crash may occur between any two sends.
     fn broadcast(&mut self, id: NodeId, mut to: impl Iterator<Item = NodeId>, mut message: PeerMessage) -> bool {
         self.miscount(id, &mut message);
         self.mark_message(&message);
@@ -389,7 +389,8 @@ impl World {
         self.queue.put(first, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
     }
 
-    /// Decides the outcome of a message that leaves its send buffer at the given time, unless it did not fit in.
+    /// Decides when and whether a message arrives. `leaves` is the time at which it leaves its send buffer, or `None`
+    /// if it did not fit into the buffer.
     #[inline]
     pub(super) fn send_on_link(&mut self, leaves: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
@@ -565,20 +566,21 @@ impl World {
         match (fault, failed) {
             (Fault::Disk { .. }, Some(restart_after)) => {
                 self.outcome.counters.count(Counter::Fenced);
-                // A paused node may learn of an error of the safety phase when it resumes in the liveness phase.
+                // A paused node may learn of a disk error from the safety phase only when it resumes in the liveness
+                // phase. A healed node must then restart.
                 let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
                 self.stop(id, false, restart_after);
             }
             (Fault::Refused { why: LinkRefusal::Incarnation, .. }, _) if self.is_old_copy(id) => {
                 self.reject_old_copy(id)
             }
-            // The others have not noticed yet that its predecessor is gone.
+            // The peers have not noticed yet that the disk which this one replaces is gone.
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
             }
             (Fault::Removed { epoch }, _) => self.leave(id, *epoch),
-            // A leader cannot tell which hash is wrong, unless a majority agrees with it.
-            (Fault::State { .. }, _) if self.leads_miscounting(id) => {
+            // When state hashes differ, a leader cannot tell which one is wrong unless a majority agrees with its own.
+            (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }
             _ => self.report_violation(
@@ -650,7 +652,7 @@ impl World {
         event.is_none_or(|event| self.trigger(&event, false))
     }
 
-    /// The random key for the outcome of an interrupted write.
+    /// The key for the random choice of what happens to an interrupted write.
     pub(super) fn unsynced_key(id: NodeId, unsynced: UnsyncedWrite) -> [u64; 4] {
         let file = match unsynced.file {
             iosdb_core::FileId::Identity => 0,
@@ -683,7 +685,7 @@ fn number_of(message: &PeerMessage) -> u64 {
     }
 }
 
-/// The random key for the delivery of a client's request.
+/// The key for the random choices about the delivery of a client's request.
 pub(super) fn request_key(request: &ClientRequest) -> MessageKey {
     let number = match request.key() {
         RequestKey::Write(_, sequence) => sequence.0,

@@ -1,8 +1,8 @@
 //! The event queue: a heap of (time, class, sequence) over a slab of payloads.
 //!
 //! Simulated time jumps from item to item. Cancelling is lazy: the payload leaves the slab at once, while its key stays
-//! in the heap and is skipped when it surfaces. Items due at the same instant come out in the order of their [`Class`],
-//! then in the order of insertion, so a run depends only on what was inserted and when.
+//! in the heap and is skipped when it reaches the top. Items due at the same instant come out in the order of their
+//! [`Class`], then in the order of insertion, so a run depends only on what was inserted and when.
 
 use iosdb_core::Time;
 use std::{cmp::Reverse, collections::BinaryHeap};
@@ -128,7 +128,7 @@ impl<T> EventQueue<T> {
         None
     }
 
-    /// Advances the time to `time`. Nothing may be due before.
+    /// Advances the time to `time`. No item may be due before then.
     pub fn skip_to(&mut self, time: Time) {
         self.now = self.now.max(time);
     }

@@ -1,56 +1,59 @@
 //! The fault budget: records where journal records lie on every disk, and decides which of them may be damaged.
 //!
-//! Damage is only injected where the protocol promises to survive it. The rules and their reasons:
+//! Damage is injected only where the protocol promises to survive it. The *stable members* (`core` in the code) are
+//! those that must make progress in the liveness phase. The rules and their reasons:
 //!
 //! 1. *Only damage that the node has promised to detect.* A record's body may rot once its id slot is durable: recovery
 //!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With eager seals a node
-//!    acknowledges a batch only after the slot, so there the body may rot from the acknowledgement on, whether or not
-//!    the slot exists. A durable slot may rot at any time. Both parts of one record may rot, unless the slot becomes
-//!    zeros: a bad body without a slot looks like a torn write, and recovery cannot tell it from an acknowledged
-//!    record.
-//! 2. *A clean phase 1 quorum.* The core nodes whose disk is clean contain a phase 1 quorum. Every phase 2 quorum meets
-//!    it, so each chosen batch keeps at least one intact copy on a node that the liveness phase starts, and everything
-//!    else can be repaired from there. A disk is clean if it was never damaged, if its node found it complete at a
-//!    later start, or if the node has reported since such a start that its log and its state are complete again. So
-//!    damage may move from node to node, and one node may need a copy that another one has repaired. Until then damaged
-//!    nodes answer *unknown*, so safety does not depend on this rule. In return, a clean disk must open complete. If
-//!    the configuration changes, the clean disks contain a phase 2 quorum as well. Otherwise the only member that has
-//!    entered an epoch could lose an entry of the old one, which the others cannot commit without it.
-//! 3. *One identity slot at a time*, until it is written again. Of the six slots, three are written at once. The other
-//!    three are equal, so two equal ones remain whatever a crash does to the write.
+//!    acknowledges a batch only after the slot is durable, so the body may rot from the acknowledgement on, whether or
+//!    not the slot exists. A durable slot may rot at any time. Both the body and the slot of one record may rot, unless
+//!    the slot becomes zeros: a bad body without a slot looks like a torn write, and recovery cannot tell that the
+//!    record was acknowledged.
+//! 2. *A clean phase 1 quorum.* The stable members with a clean disk contain a phase 1 quorum. Every phase 2 quorum
+//!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that the liveness phase
+//!    starts, and everything else can be repaired from there. A disk is clean if it was never damaged, if its node
+//!    found it complete at a start after the damage, or if the node has reported since such a start that its log and
+//!    its state are complete again. So damage may move from node to node, and one node may need a copy that another one
+//!    has repaired. Until they are repaired, damaged nodes answer *unknown*, so safety does not depend on this rule. In
+//!    return, recovery must find no damage on a clean disk. If the configuration changes, the clean disks contain a
+//!    phase 2 quorum as well. Otherwise the only member that has entered an epoch could lose an entry of the previous
+//!    epoch, and the others cannot commit that entry without this member.
+//! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Of the six slots, three are
+//!    written at once. The other three are equal, so two equal slots remain whatever a crash does to the write.
 //!
-//! 4. *A whole disk only outside the core, and only once the cluster is bootstrapped.* A member with an emptied disk
-//!    never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum finds an intact copy
-//!    without it. Bootstrapping needs all initial members, so it could never finish without the second condition. An
-//!    empty disk may join in its place. It votes only in a later epoch, and holds everything from before that epoch.
+//! 4. *A whole disk is lost only by a member that is not stable, and only once the cluster is bootstrapped.* A member
+//!    with an emptied disk never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum
+//!    finds an intact copy elsewhere. Bootstrapping needs all initial members, so it could never finish without the
+//!    second condition. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and
+//!    holds everything from before that epoch.
 //!
-//! 5. *A lying disk only if an honest disk keeps the data.* Nobody can detect that a disk which reported false syncs
-//!    has lost data. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose disk
-//!    never lied: that member still has every acceptance and every promise that lying disks forgot. For the same reason
-//!    the other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie
-//!    concerns a single incarnation. It begins after the node has taken part in the bootstrap and its incarnation is
-//!    durable, because the next incarnation must not use the same number (H14). It is not allowed if the node has
-//!    promised a view of its own in this incarnation, because it could lead that view again.
+//! 5. *A disk lies only if an honest disk keeps the data.* Nobody can detect that a disk which reported false syncs has
+//!    lost data. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose disk never
+//!    lied: that member still has every acceptance and every promise that lying disks forgot. For the same reason the
+//!    other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie lasts for
+//!    at most one incarnation. It begins after the node has taken part in the bootstrap and its incarnation is durable,
+//!    because the next incarnation must not use the same number (H14). A lie is not allowed if the node has promised a
+//!    view of its own in this incarnation, because it could lead that view again.
 //!
-//! 6. *An old copy only if no peer or every peer detects it.* A copy taken in the latest incarnation is equivalent to
-//!    the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never used. An older copy
-//!    leads to an incarnation number that was used before. The member's votes would count with peers that do not know
-//!    this, and one peer that knows does not undo them. Therefore every other running member must have seen a later
-//!    incarnation than the one that begins, and a member that starts while the restored one is up, and therefore
-//!    remembers no incarnations, must find it without power. The restored member then hears from every peer that it is
-//!    outdated and never votes again, so it is a disk of rule 4. It must not form a phase 1 quorum alone, because then
-//!    it would not ask any peer before it serves a read.
+//! 6. *An old copy is restored only if either no peer or every peer detects it.* A copy taken in the latest incarnation
+//!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
+//!    used. An older copy makes the member reuse an incarnation number. Peers that do not know this would count the
+//!    member's votes, and one peer that knows cannot undo those votes. Therefore every other running member must have
+//!    seen a later incarnation than the one that starts from the copy. A member that starts remembers no incarnations,
+//!    so the restored member loses power before any other member starts. The restored member then hears from every peer
+//!    that it is outdated and never votes again, so its disk counts as lost under rule 4. It must not form a phase 1
+//!    quorum alone, because then it would not ask any peer before it serves a read.
 //!
-//! 7. *A membership change only if the rules above still hold.* The core, and its clean disks, contain both quorums of
-//!    every configuration that an operator asks for. A configuration stops counting when one of its members has left,
-//!    because then a phase 2 quorum of a later one holds everything that it has decided.
+//! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
+//!    quorums of every configuration that an operator asks for. A configuration stops counting when one of its members
+//!    has left, because then a phase 2 quorum of a later configuration holds everything that the old one decided.
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Unreadable damage covers whole sectors with everything in
-//! them. A file with a record that has no slot, or a blank one, is therefore exempt from it.
+//! them. It is therefore never applied to a file in which the slot of a record is missing or blank.
 //!
-//! A whole log file may rot under rule 2 alone, whatever its contents: without a header it cannot be mistaken for a
-//! shorter file. A snapshot may also rot under rule 2 alone: the identity still names it, so a node that cannot read it
-//! knows what it lost.
+//! A whole log file may rot whenever rule 2 allows it, whatever its contents: without a header it cannot be mistaken
+//! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity still names it, so a node that
+//! cannot read it knows what it lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nothing false
 //! may be served, but nodes may refuse to start and the cluster may stall forever.
@@ -81,7 +84,8 @@ pub struct FaultBudget {
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
     changes: bool,
-    /// The core machines that have a disk of the cluster. `core_machines` includes those without one.
+    /// The stable machines whose disk belongs to the cluster. `core_machines` also includes the stable machines without
+    /// such a disk.
     core: NodeSet,
     core_machines: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
@@ -114,7 +118,7 @@ struct DiskState {
     snapshot: Option<Index>,
     /// While the disk lies: its state when the lie began.
     before_lie: Option<Box<DiskState>>,
-    /// Its state when it was copied.
+    /// The state of the disk when it was copied.
     copy: Option<Box<DiskState>>,
     /// Whether it was replaced by an old copy that the other members reject.
     is_rejected: bool,
@@ -173,10 +177,11 @@ impl FaultBudget {
         };
     }
 
-    /// Applies rule 7 to a configuration that an operator wants. From now on the other rules take it into account.
+    /// Checks rule 7 for a configuration that an operator asks for, and returns whether it is admitted. If so, the
+    /// other rules take it into account from now on.
     pub fn admit(&mut self, configuration: Configuration) -> bool {
         let quorums = configuration.quorums();
-        if self.configurations.iter().any(|is_rejected| is_rejected.quorums() == quorums) {
+        if self.configurations.iter().any(|known| known.quorums() == quorums) {
             return true;
         }
         let clean = if self.beyond { self.core } else { self.core.difference(self.damaged) };
@@ -204,12 +209,13 @@ impl FaultBudget {
         self.configurations.iter().all(|configuration| configuration.quorums().has_phase2_quorum(nodes))
     }
 
-    /// The nodes that must complete everything in the liveness phase.
+    /// The stable members: the nodes that must complete all work in the liveness phase.
     pub fn core(&self) -> NodeSet {
         self.core
     }
 
-    /// A member leaves the core permanently, if the others contain a quorum of each phase. Returns whether it has left.
+    /// Removes a member from the stable members permanently, if the others contain a quorum of each phase. Returns
+    /// whether it was removed.
     pub fn leave(&mut self, id: NodeId) -> bool {
         let remaining = self.core.without(id);
         let leaves = self.has_phase1_quorum(remaining) && self.has_phase2_quorum(remaining);
@@ -291,7 +297,7 @@ impl FaultBudget {
         }
     }
 
-    /// Whether the clean nodes contain a phase 1 quorum only together with nodes that have repaired their disk.
+    /// Whether the clean nodes need at least one repaired disk to form a phase 1 quorum.
     pub fn relies_on_repairs(&self) -> bool {
         let clean = self.core.difference(self.damaged);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
@@ -303,7 +309,7 @@ impl FaultBudget {
         self.unnoticed.insert(id);
     }
 
-    /// Applies rule 4 of the budget.
+    /// Whether rule 4 allows this disk to be wiped.
     pub fn may_wipe(&self, id: NodeId, bootstrapped: bool) -> bool {
         self.beyond || bootstrapped && !self.core.contains(id)
     }
@@ -322,7 +328,7 @@ impl FaultBudget {
         self.mark_damaged(id);
     }
 
-    /// The part of rule 5 that concerns quorums.
+    /// Whether the quorum conditions of rule 5 allow this disk to lose data undetectably.
     pub fn may_forget(&self, id: NodeId) -> bool {
         let is_safe = |configuration| has_honest_intersection(configuration, self.liars.with(id));
         self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.leaves_a_clean_quorum(id))
@@ -351,14 +357,14 @@ impl FaultBudget {
         disk.copy = Some(disk.saved());
     }
 
-    /// The part of rule 6 that concerns the restored member itself.
+    /// Whether this member meets the conditions that rule 6 sets for the restored member itself.
     pub fn may_reject_old_copy(&self, id: NodeId, bootstrapped: bool) -> bool {
         let is_one = |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
         self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_one)
     }
 
-    /// Records that the copy has replaced the disk's contents, either `undetected` or to be rejected by the other
-    /// members.
+    /// Records that the copy has replaced the disk's contents. Unless `undetected` is true, the other members will
+    /// reject the copy.
     pub fn restored(&mut self, id: NodeId, undetected: bool) {
         let disk = &mut self.disks[usize::from(id.0)];
         *disk = *disk.copy.take().expect("there is a copy to restore");
@@ -376,7 +382,7 @@ impl FaultBudget {
         *wiped || *is_rejected || identity.len() > 1
     }
 
-    /// Rule 2, assuming that `id` is damaged as well.
+    /// Whether rule 2 still holds if `id` is damaged as well.
     fn leaves_a_clean_quorum(&self, id: NodeId) -> bool {
         if self.beyond {
             return true;
@@ -452,7 +458,7 @@ impl FaultBudget {
         }
     }
 
-    /// Other bytes of the same kind in the same file as `of`: the victim of a misdirected write.
+    /// Picks the bytes that a misdirected write puts in place of `of`: another range of the same kind in the same file.
     pub(super) fn misdirection_source(
         &self,
         choose: Chooser,
@@ -520,7 +526,7 @@ impl FaultBudget {
 pub(super) enum RotTarget {
     /// There are no bytes of the requested kind.
     Nothing,
-    /// There are, but the rules forbid damaging them.
+    /// Such bytes exist, but the rules forbid damaging them.
     Forbidden,
     /// A range of bytes: the record it belongs to, the file, and offset and length.
     Bytes(Option<usize>, FileId, (u64, u64)),
@@ -530,7 +536,7 @@ pub(super) enum RotTarget {
     Segment(FileId),
 }
 
-/// Size of a snapshot's header in bytes, and how many bytes behind it rot at once.
+/// Size of a snapshot's header in bytes, and the number of bytes after the header that rot at once.
 pub(super) const SNAPSHOT_HEADER: u64 = 4096;
 pub(super) const SNAPSHOT_ROT: u64 = 64;
 
@@ -578,7 +584,7 @@ impl DiskState {
 }
 
 impl RecordLocation {
-    /// Applies rule 1 of the budget.
+    /// Whether rule 1 allows this damage to this part of the record.
     fn allows(&self, part: RotPart, damage: Damage) -> bool {
         match part {
             RotPart::Body => self.is_detectable(),

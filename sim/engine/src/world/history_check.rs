@@ -1,8 +1,8 @@
 //! The final check of a run: whether the clients' history is linearizable.
 //!
-//! First the checker tries the order in which requests took effect, as the ghost saw it. If this order replays against
-//! the model, the clients' answers and real time, it is a cheap proof. A few percent of the runs, and every run whose
-//! order does not replay, are checked by the clients' observations alone.
+//! First the checker tries the order in which requests took effect, as the ghost saw it. If a replay in this order
+//! agrees with the model, the clients' answers and real time, that is a cheap proof. A few percent of the runs, and
+//! every run whose replay disagrees, are checked by the clients' observations alone.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};

@@ -39,7 +39,7 @@ impl World {
         }
     }
 
-    /// The downtime of a node is over. Once the core has healed, only its own nodes come back.
+    /// Restarts a node whose downtime is over. In the liveness phase, only healed nodes restart.
     pub(super) fn start_again(&mut self, node: NodeId, incarnation: IncarnationNumber) {
         let latest = self.processes[usize::from(node.0)].incarnation == incarnation;
         if latest && (self.phase == Phase::Safety || self.is_healed(node)) {
@@ -65,7 +65,7 @@ impl World {
             self.trace(TraceEvent::Stopped { node: id });
         }
         match self.processes[usize::from(id.0)].stopping.take() {
-            // Once its faults are over, a node always comes back.
+            // A healed node always restarts.
             Some(restart_after) => {
                 self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))))
             }
@@ -211,8 +211,8 @@ impl World {
         true
     }
 
-    /// Opens a node with the program of its machine. If the data directory refuses an older program, the operator
-    /// installs the newest one. Also returns what the disk held.
+    /// Opens a node with the program version installed on its machine. If the data directory needs a newer version, the
+    /// operator installs that version. Also returns the result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
         let is_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
@@ -240,7 +240,8 @@ impl World {
         }
     }
 
-    /// Notifies both ends of each link of a node that it is up, or only the peers that it is down.
+    /// If `up`, notifies both ends of each of the node's links that the link is up. Otherwise notifies only the peers
+    /// that the link is down.
     fn notify_peers(&mut self, id: NodeId, incarnation: IncarnationNumber, up: bool) {
         let now = self.now();
         for peer in 0..self.processes.len() {
@@ -261,7 +262,7 @@ impl World {
         }
     }
 
-    /// Schedules everything that waited for a paused node for now, in order of arrival.
+    /// Resumes a paused node. The items that waited for it are delivered now, in order of arrival.
     pub(super) fn resume(&mut self, id: NodeId) -> bool {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];

@@ -1,23 +1,25 @@
-//! The liveness phase: a core of nodes is healed permanently, the rest stays broken, and everything must finish.
+//! The liveness phase: the stable members (`core` in the code) are healed permanently, the others stay broken, and all
+//! work must finish.
 //!
-//! Healed means that the core's nodes run, that links among them deliver everything in order, and that their disks
+//! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
 //! respond in the usual time. Nothing is required of the other members, but they are not silenced either: their
-//! messages, late or along half-cut links, must not keep the core from its work. Two things heal beyond the core.
-//! Client links heal for all members, because one of the others may lead, and a client must be able to reach the
-//! leader. And all members heal if the bootstrap of the cluster was interrupted, because bootstrap needs every initial
-//! member.
+//! messages, late or along half-cut links, must not keep the stable members from their work. Two things also heal for
+//! the other members. Client links heal for all members, because a member that is not stable may lead, and a client
+//! must be able to reach the leader. And all members heal if the bootstrap of the cluster was interrupted, because
+//! bootstrap needs every initial member.
 //!
-//! At first clients are silent: the core must repair itself without them, and then loses one more member
+//! At first clients are silent: the stable members must repair themselves without traffic, and then one of them crashes
 //! (`silence.rs`). Then clients continue. Each of the two parts has the scenario's bound on simulated time, a bound on
-//! messages (`message_budget.rs`) and [`World::events_max`] events. Required in the second part:
-//! - Every operation begun before has ended.
-//! - Every client gets a new write and a new read *done*, and all events of its watches.
+//! messages (`message_budget.rs`) and [`World::events_max`] events. The second part requires the following:
+//! - Every operation that began before this part has ended.
+//! - Every client completes a new write and a new read successfully, and receives all events of its watches.
 //! - Every claim to the lock ends, and its key is deleted.
-//! - All core nodes have executed everything that any of them had at that moment, unless the leader is outside the core
-//!   and may be cut off from part of it forever. (The goal is fixed at that moment because keep-alives add new entries
-//!   all the time, so slower members would never catch up with the latest.)
-//! - Then clients fall silent, and without any further batch all core nodes must reach the same commit index and have
-//!   executed up to the same index.
+//! - All stable members have executed everything that any of them had executed when the last client finished. This is
+//!   waived if the leader is not stable, because it may be cut off from some of them forever. (The goal is fixed at
+//!   that moment because keep-alives add new entries all the time, so slower members would never catch up with a moving
+//!   goal.)
+//! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
+//!   have executed up to the same index.
 
 use super::{
     Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
@@ -30,17 +32,17 @@ use crate::{
 };
 use iosdb_core::{Index, Node, NodeId, NodeSet, Span, Time, View};
 
-/// Operations that each client must complete after the core has healed: a write and a read.
+/// Operations that each client must complete after the stable members are healed: a write and a read.
 const FINAL_OPERATIONS: u8 = 2;
 /// Bounds the number of events of a run, with an allowance for each simulated second, so that a message storm does not
 /// count as progress.
 const EVENTS_BASE: u64 = 2_000_000;
 const EVENTS_PER_SECOND: u64 = 1_000_000;
-/// The delay before a client retries an operation of this phase that was not done.
+/// The delay before a client retries a failed operation of this phase.
 const RETRY_DELAY: Span = Span::millis(20);
 
 impl World {
-    /// The time of a phase is over. Returns false if the run has ended.
+    /// Handles the end of a phase's time limit. Returns false if the run has ended.
     pub(super) fn next_phase(&mut self) -> bool {
         match (self.phase, &self.scenario.liveness) {
             (Phase::Safety, Liveness::Off) => false,
@@ -72,7 +74,8 @@ impl World {
         self.mark_healing();
         self.phase_start = self.progress();
         self.plan.clear();
-        // Behind a throttled link, a leader outside the core would limit throughput forever.
+        // All throttles end. Otherwise a leader that is not stable could limit throughput forever through a throttled
+        // link.
         for process in &mut self.processes {
             (process.impairment.bandwidth, process.impairment.throughput) = (0, 0);
         }
@@ -83,7 +86,7 @@ impl World {
         self.begin_silence();
     }
 
-    /// The core has repaired itself. It loses one more member, and clients submit fresh operations.
+    /// Called once the stable members have repaired themselves. One of them crashes, and clients submit new operations.
     pub(super) fn end_silence(&mut self) {
         self.check_message_budget();
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
@@ -98,8 +101,8 @@ impl World {
         }
     }
 
-    /// Whether the bootstrap of the cluster is complete, as far as the core can prove: members only promise views
-    /// afterwards.
+    /// Whether a stable member proves that the cluster is bootstrapped. A promised view is such a proof, because
+    /// members promise views only after the bootstrap.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let core = self.budget.core();
         let mut nodes = core.iter().filter_map(|id| self.processes[usize::from(id.0)].node.as_ref());
@@ -119,7 +122,8 @@ impl World {
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
             if process.is_running() && process.level < iosdb_core::NEWEST_LEVEL {
-                // The upgrade ends. Others may have raised the level already.
+                // Finish the upgrade by restarting the node with the newest program. Other members may have raised the
+                // level already.
                 self.stop(id, false, None);
             }
             if self.processes[usize::from(id.0)].is_running() {
@@ -149,7 +153,7 @@ impl World {
         }
     }
 
-    /// A client first submits a write and then a read of it.
+    /// Submits a client's next operation of the liveness phase: first a write, then a read of the written key.
     pub(super) fn begin_final_operation(&mut self, client_id: u8) {
         if let Some(subject) = self.subject.clone() {
             return self.submit_request(&subject, client_id, Origin::Fresh);
@@ -181,14 +185,14 @@ impl World {
         clients_done && self.has_caught_up() && self.is_all_delivered() && self.has_converged()
     }
 
-    /// Whether all events have reached the watches, and all claims have ended. Once clients have fallen silent, they
-    /// take no events, and a late copy of a request may still change the store.
+    /// Whether all events have reached the watches, and all claims have ended. Once clients have fallen silent, this is
+    /// no longer checked: they accept no events, and a late copy of a request may still change the store.
     fn is_all_delivered(&self) -> bool {
         self.settled.is_some() || self.lagging_watchers().next().is_none() && self.unfinished_claims().is_none()
     }
 
-    /// Whether all core members have the same commit index and have executed the same, some time after the clients'
-    /// last message.
+    /// Whether all stable members have the same commit index and the same applied index. Checked some time after the
+    /// clients' last message.
     fn has_converged(&mut self) -> bool {
         let now = self.now();
         let settled = match self.settled {
@@ -219,13 +223,13 @@ impl World {
         self.leader_is_cut_off() || self.core_applied().all(|index| index >= goal)
     }
 
-    /// Whether the leader is outside the core, so that it may be cut off from part of it forever.
+    /// Whether the leader is not a stable member, so that it may be cut off from some stable members forever.
     pub(super) fn leader_is_cut_off(&self) -> bool {
         let leader = self.resolve(Target::Leader, None);
         leader.is_some_and(|leader| !self.budget.core().contains(leader))
     }
 
-    /// The commit index and the last executed index of each core member.
+    /// The commit index and the last executed index of each stable member.
     fn core_indexes(&self) -> impl Iterator<Item = (Index, Index)> {
         let extent = |node: &Node<AnyService>| (node.status().commit_index, node.applied());
         let core = self.budget.core();
@@ -242,7 +246,7 @@ impl World {
         EVENTS_BASE + self.now().since(Time::ZERO).0 / 1_000_000_000 * EVENTS_PER_SECOND
     }
 
-    /// Describes what has not happened.
+    /// Describes the work that did not finish in time.
     fn unfinished(&self) -> String {
         let mut text = String::from("not everything finished in time after the core healed:");
         for client in &self.clients {

@@ -5,10 +5,10 @@
 //! copy     a copy of the directory is taken, as a reader sees it
 //! restore  the machine loses power, and the copy replaces the contents of the disk
 //! ```
-//! The expected behaviour depends on the knowledge of the other members, by rules 5 and 6 of the [fault
-//! budget](super::fault_budget). If the copy is of the latest incarnation, nothing reveals it, and the run continues as
-//! after a lie. If the others have seen a later incarnation than the one that starts from the copy, they reject it: the
-//! member stops itself, is started again as a supervisor would do, and must refuse to open.
+//! The expected behaviour depends on what the other members know; see rules 5 and 6 of the
+//! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, nothing reveals it, and the
+//! run continues as after a lie. If the others have seen a later incarnation than the one that starts from the copy,
+//! they reject the copy: the member stops itself, is restarted as if by a supervisor, and must refuse to open.
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
 use crate::{oracle::Oracle, outcome::Counter};
@@ -32,7 +32,7 @@ pub enum DiskVersion {
 impl World {
     /// A disk starts to lie, if rule 5 of the fault budget allows it.
     pub(super) fn lie(&mut self, id: NodeId) -> bool {
-        let Some(incarnation) = self.incarnation_to_remember(id) else { return false };
+        let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
         let copied = self.processes[usize::from(id.0)].copied.is_some();
         if copied || !self.budget.may_forget(id) || !self.ghost().has_durable(id, incarnation) {
             self.outcome.counters.count(Counter::LiesRefused);
@@ -66,9 +66,9 @@ impl World {
 
     /// Copies a node's data directory while the node runs.
     pub(super) fn copy(&mut self, id: NodeId) -> bool {
-        let Some(incarnation) = self.incarnation_to_remember(id) else { return false };
+        let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
         // For a disk that has joined, the incarnations that its peers have seen are unknown: a delayed `Hello` may come
-        // from its predecessor.
+        // from the disk that it replaced.
         if !self.ghost().has_durable(id, incarnation) || self.has_joined(id) {
             return false;
         }
@@ -85,8 +85,8 @@ impl World {
         true
     }
 
-    /// The incarnation of a node, provided that its disk does not lie and is in its latest state.
-    fn incarnation_to_remember(&self, id: NodeId) -> Option<Incarnation> {
+    /// The incarnation of a node, provided that its disk does not lie and is not an old copy.
+    fn incarnation_for_rollback(&self, id: NodeId) -> Option<Incarnation> {
         let Process { node, disk, disk_version, .. } = &self.processes[usize::from(id.0)];
         let node = node.as_ref().filter(|_| !disk.lies() && *disk_version == DiskVersion::Current);
         node.map(|node| node.status().incarnation)
@@ -153,14 +153,14 @@ impl World {
         self.stop(id, false, Some(RESTART_DELAY));
     }
 
-    /// Whether every other running member has seen a later incarnation of this one than `incarnation`.
+    /// Whether every other running member has seen a later incarnation of member `id` than `incarnation`.
     fn peers_saw_later_incarnation(&self, id: NodeId, incarnation: Incarnation) -> bool {
         let mut others = self.processes.iter().filter(|other| other.id != id && other.is_running());
         others.all(|other| other.peer_incarnations[usize::from(id.0)] > incarnation)
     }
 
-    /// Whether a node that has opened may run on its disk. On an old copy it may only run while every peer would reject
-    /// it.
+    /// Whether a node that has opened may run on its disk. On an old copy it may run only if every peer would reject
+    /// that copy.
     pub(super) fn may_run(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         match self.processes[usize::from(id.0)].disk_version {
             DiskVersion::Current => true,
@@ -180,8 +180,8 @@ impl World {
         self.ghost.as_ref().is_some_and(|ghost| ghost.has_joined(id))
     }
 
-    /// A starting member remembers no incarnation of its peers, so every member that runs on an old copy loses power
-    /// first.
+    /// Cuts the power of every other member that runs on an old copy, before `from` starts. A starting member remembers
+    /// no incarnations of its peers, so it could not reject them.
     pub(super) fn power_off_old_copies(&mut self, from: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;

@@ -1,22 +1,22 @@
 //! The message budget of the liveness phase, in proportion to the work that was left.
 //!
-//! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a little to
-//! every other. The second is work: an index that a core member has yet to execute, a new index, a client operation, an
-//! entry in the gap that a new view leaves with `index_exclusivity`, an entry that is still in flight. Over 20,000
-//! seeds the busiest run needed 1.1 messages per reason and member, and half of all runs needed 0.3 or fewer. A member
-//! that replies to every reply, or retries a request that nobody can answer, exceeds any such budget even if everything
-//! gets done in the end.
+//! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a few
+//! messages to every other. The second is work: an index that a stable member has yet to execute, a new index, a client
+//! operation, an entry in the gap that a new view leaves with `index_exclusivity`, an entry that is still in flight.
+//! Over 20,000 seeds the busiest run needed 1.1 messages per member and unit of time or work, and half of all runs
+//! needed 0.3 or fewer. A member that replies to every reply, or retries a request that nobody can answer, exceeds any
+//! such budget even if everything gets done in the end.
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{Index, Time};
 
-/// Messages allowed for each reason and member.
+/// Messages allowed per member for each reason to send: one heartbeat or one unit of work.
 const MESSAGES_PER_REASON: u64 = 4;
-/// Reasons present in every run: links come up, a leader is elected.
+/// The number of reasons to send that every run has: links come up, and a leader is elected.
 const REASONS_BASE: u64 = 20;
 
-/// The state of a run at one moment, as far as the budget is concerned.
+/// The counters that the message budget depends on, at one moment of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Progress {
     at: Time,
@@ -24,14 +24,14 @@ pub(super) struct Progress {
     /// Messages held back on clogged links. Each may cause one more when it arrives.
     stuck: u64,
     ended: u64,
-    /// Indexes executed, summed over the core.
+    /// The number of executed indexes, summed over the stable members.
     executed: u64,
     /// Acceptances that became durable. A slow disk may finish them long after their indexes were executed.
     accepted: u64,
     furthest: Index,
     /// Proposals that fill the gaps of new views. They may not be executed yet when all clients are done.
     gaps: u64,
-    /// The last index in any log. A leader outside the core may still be filling a window to end an epoch.
+    /// The last index in any log. A leader that is not a stable member may still be filling a window to end an epoch.
     last: Index,
 }
 
@@ -67,7 +67,7 @@ impl World {
     fn messages_max(&self, before: Progress, now: Progress) -> u64 {
         let nodes = self.processes.len() as u64;
         let heartbeats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
-        // After a restart a member executes again what it had executed before.
+        // After a restart a member executes its log again, so its applied index may have dropped.
         let learned = now.executed.saturating_sub(before.executed).max(now.accepted.saturating_sub(before.accepted));
         let new_work = now.furthest.0.saturating_sub(before.furthest.0) + (now.ended - before.ended);
         let gaps = now.gaps.saturating_sub(before.gaps);

@@ -1,7 +1,7 @@
 //! Measures how much of a run's real time goes into checking.
 //!
-//! Only a few runs, which are not part of the sweep, are measured, because reading a clock twice around every check
-//! takes about as long as the check. The cost of reading the clock is measured beforehand and subtracted.
+//! Only a few extra runs outside the sweep are measured, because reading a clock twice around every check takes about
+//! as long as the check. The cost of reading the clock is measured beforehand and subtracted.
 
 use super::World;
 use crate::{ghost::Ghost, guard::run_caught, scenario::Scenario};
@@ -14,7 +14,7 @@ pub type Nanos = fn() -> u64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Split {
     pub total: u64,
-    /// The part of it spent in the ghost, the disk witness and the history check.
+    /// The part of it spent in the ghost, the tracking of durable records and the history check.
     pub checking: u64,
 }
 
@@ -58,7 +58,7 @@ impl World {
             run_caught(&mut |scenario| self.run(scenario), &scenario);
             let total = clock() - began;
             let Some(Meter { checks, checking, .. }) = self.meter.take() else { continue };
-            // Of the two clock readings around a check, one falls into the check's own time and both into the total.
+            // Each check reads the clock twice. One reading adds to the check's own time, and both add to the total.
             split.total += total.saturating_sub(checks * empty.total);
             split.checking += checking.saturating_sub(checks * empty.checking);
         }

@@ -6,10 +6,10 @@
 //! one. A line of the plan may crash the member between any two of them; the rest is then never performed. The ghost,
 //! which checks the protocol's invariants, sees every output before it takes effect.
 //!
-//! A run has two phases. In the *safety phase* the plan and random faults act. In the *liveness phase* a core of nodes
-//! is healed permanently while the rest stays as it was. It must repair itself without client traffic ([`silence`]).
-//! Then everything that clients have begun, and a few operations more, must finish within a bound of simulated time and
-//! of events ([`liveness`]).
+//! A run has two phases. In the *safety phase* the plan and random faults act. In the *liveness phase* the *stable
+//! members* (`core` in the code) are healed permanently while the others keep their faults. The stable members must
+//! repair themselves without client traffic ([`silence`]). Then everything that clients have begun, and a few
+//! operations more, must finish within limits on simulated time and on the number of events ([`liveness`]).
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -33,8 +33,8 @@
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the second phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //!
-//! Deliberately absent: threads, floats, maps whose order could leak into a run, and text (unless a trace is
-//! requested).
+//! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
+//! only if a trace is requested.
 
 mod abstraction;
 mod availability;
@@ -131,11 +131,12 @@ pub struct World {
     phase: Phase,
     /// Nodes that faults no longer reach.
     healed: NodeSet,
-    /// The highest executed index in the core when the last client finished. The core must execute up to it.
+    /// The highest index that a stable member had executed when the last client finished. All stable members must
+    /// execute up to it.
     goal: Option<Index>,
-    /// The state of the run when the present part of the liveness phase began.
+    /// The state of the run when the current part of the liveness phase began.
     phase_start: Progress,
-    /// Set while clients are silent: the time by which everything that was still in flight has finished.
+    /// Set while clients are silent: the time by which everything still in flight must have finished.
     settled: Option<Time>,
     queue: EventQueue<Scheduled>,
     network: Network,
@@ -158,10 +159,10 @@ pub struct World {
     ledger: Ledger,
     /// The backup that an operator copies.
     backup: BackupCopy,
-    /// The recovery from unsealed disks, read in the middle of the run.
+    /// A recovery from unsealed disks, which were read in the middle of the run.
     unsealed_recovery: Option<Recovery<AnyService>>,
     outcome: Outcome,
-    /// The configuration that every node opens with, except for its id.
+    /// The configuration that every node opens with. Only the node id differs.
     config: Option<NodeConfig>,
     outputs: Vec<Output>,
     client_outputs: Vec<ClientOutput>,
@@ -194,14 +195,14 @@ enum Phase {
     /// Faults may happen until the scenario's run time is over.
     #[default]
     Safety,
-    /// A core has healed; it must repair itself by the given time, without traffic.
+    /// The stable members are healed. They must repair themselves by the given time, without client traffic.
     Silence(Time),
     /// Everything that clients ask for must finish by the given time.
     Liveness(Time),
 }
 
 impl World {
-    /// A world whose members run another service than the store.
+    /// A world whose members run a service other than the store.
     pub(crate) fn of(subject: Arc<ServiceUnderTest>) -> Self {
         Self { subject: Some(subject), ..Self::default() }
     }

@@ -1,17 +1,17 @@
 //! The simulated network: decides when, how often and whether a message arrives.
 //!
-//! It does not hold messages; it returns the times at which a message is to be delivered. Every decision is keyed by
-//! the message's link, kind, view and index and by the number of equal messages before it, so leaving out one message
-//! changes nothing for the others. Messages on one link arrive in the order sent, as on a stream, except those that are
-//! randomly delayed out of order or duplicated. A message arrives even if its sender has died since, and at whichever
-//! incarnation of the receiver is running.
+//! It does not hold messages; it returns the times at which a message is to be delivered. Every random decision is
+//! derived from the message's link, kind, view and index and by the number of equal messages before it, so leaving out
+//! one message changes nothing for the others. Messages on one link arrive in the order sent, as on a stream, except
+//! those that are randomly delayed out of order or duplicated. A message arrives even if its sender has died since, and
+//! it reaches whichever incarnation of the receiver is running.
 //!
 //! A client's connection is a stream, which neither duplicates nor reorders. A message that would arrive late delays
 //! everything behind it, and a lost message stays lost.
 //!
 //! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. A message sent on a
 //! blocked link is lost. A message that arrives at the end of a clogged link waits there: the code that takes it off
-//! the event queue asks [`Network::is_clogged`]. It counts as in flight meanwhile.
+//! the event queue asks [`Network::is_clogged`]. The message counts as in flight while it waits.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -26,7 +26,7 @@ use iosdb_core::{Index, NodeId, NodeSet, Span, Time, View};
 /// Number of counters that distinguish otherwise equal messages. A collision only correlates two decisions.
 const ATTEMPTS: usize = 1 << 12;
 
-/// The fields of a message that key random decisions and that overrides match.
+/// The fields of a message from which random decisions are derived, and against which overrides are matched.
 #[derive(Clone, Copy, Debug)]
 pub struct MessageKey {
     pub subject: Subject,
@@ -34,7 +34,7 @@ pub struct MessageKey {
     pub number: u64,
 }
 
-/// The times at which a message arrives: none, one or several.
+/// The times at which a message arrives: it may arrive never, once or several times.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Arrivals {
     times: [Option<Time>; 3],
@@ -48,7 +48,7 @@ impl Arrivals {
     /// The result for a message that overflows its link's queue.
     pub const FULL: Self = Self { times: [None; 3], damage: None, full: true };
 
-    /// In no particular order.
+    /// The arrival times, in no particular order.
     pub fn iter(self) -> impl Iterator<Item = Time> {
         self.times.into_iter().flatten()
     }
@@ -176,7 +176,7 @@ impl Network {
         }
     }
 
-    /// Decides the outcome of one message. Marks the overrides that took part in `used`.
+    /// Decides the outcome of one message. Sets the entry in `used` of the override that applied.
     pub fn send(
         &mut self,
         now: Time,
@@ -208,7 +208,7 @@ impl Network {
         self.links[position].in_flight -= 1;
     }
 
-    /// A message that had arrived waits again, because its receiver was paused.
+    /// Counts a message as in flight again. It had arrived at a paused receiver, and is now back in the event queue.
     pub fn requeued(&mut self, from: u8, to: u8) {
         let position = self.position(from, to);
         self.links[position].in_flight += 1;
@@ -318,9 +318,9 @@ impl Network {
     }
 
     /// From now on the links among `nodes` and those of all clients work without faults. Overrides and queue limits are
-    /// dropped forevery link: a link may lose many messages forever, but not always the same ones. If heartbeats kept a
-    /// short queue full, everything else would be lost and the leader would still keep its leadership, which no
-    /// protocol survives.
+    /// dropped forevery link: an unhealed link may keep losing messages, but must not always lose the same ones. If
+    /// heartbeats kept a short queue full, everything else would be lost and the leader would still keep its
+    /// leadership, which no protocol survives.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.ends {
             for to in 0..self.ends {
@@ -344,7 +344,7 @@ impl Network {
         if from < self.nodes && to < self.nodes { &self.members } else { &self.clients }
     }
 
-    /// The first matching override decides.
+    /// The effect of the first override that matches the message, if any.
     fn rule(&mut self, from: u8, to: u8, subject: Subject, used: &mut [bool]) -> Option<Delivery> {
         let mut effect = None;
         for rule in &mut self.rules {
@@ -364,7 +364,7 @@ impl Network {
         effect
     }
 
-    /// A single word that represents everything a decision about this message depends on.
+    /// A hash of everything that a random decision about this message depends on.
     fn decision_key(&mut self, link: usize, key: MessageKey) -> u64 {
         let view = key.subject.view.map_or(0, |view| view.round << 8 | u64::from(view.node.0));
         let index = key.subject.index.map_or(0, |index| index.0);

@@ -5,8 +5,9 @@ use crate::{oracle::Oracle, outcome::Counter};
 use iosdb_core::{Batch, Ignored, Index, Learned, NodeId, Note, StepDown};
 
 impl World {
-    /// A leader proposes a recovered entry again. That index was in the window of an earlier leader, so the ghost's
-    /// check always passes. But the window of this leader must hold it, too, or it may not know where its epoch ends.
+    /// Checks a leader's proposal of a recovered entry. The index was in the window of an earlier leader, so the
+    /// ghost's check always passes. But the index must also be in this leader's window; otherwise the leader may not
+    /// know where its epoch ends.
     pub(super) fn check_recovery_window(&mut self, id: NodeId, index: Index) {
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };
         let limit = node.status().commit_index.plus(node.configuration().window());

@@ -8,15 +8,15 @@
 //! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
 //! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
 //!
-//! They check runs with a `load` in which no message is lost, late or repeated, and in which the only other lines
-//! throttle a resource, crash a member, change the members or disconnect a client. After a crash, load is not the only
-//! disturbance, so `stability` and `goodput` end there. All times are in election timeouts, so that sizes and rates can
-//! be scaled.
+//! They apply to runs that have a `load` line and in which no message is lost, late or repeated. The other plan lines
+//! may only throttle a resource, crash a member, change the members or disconnect a client. After a crash, load is not
+//! the only disturbance, so `stability` and `goodput` are no longer checked. All times are in election timeouts, so
+//! that sizes and rates can be scaled.
 
 use super::{
     Phase, World,
     client::{OperationRecord, Origin},
-    resources::{bytes_in, message_bytes, tightest, time_for},
+    resources::{bytes_in, lowest_rate, message_bytes, time_for},
 };
 use crate::{
     oracle::Oracle,
@@ -31,18 +31,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster is sampled this many times in each election timeout.
 const SAMPLES: u64 = 4;
-/// Election timeouts in which a leader may find the rate of the bottleneck.
+/// The number of election timeouts that a leader may take to find the rate of the bottleneck.
 const RAMP_TIMEOUTS: u64 = 2;
 /// Election timeouts over which goodput is measured.
 const MEASURED_TIMEOUTS: u64 = 8;
-/// Election timeouts in which service resumes if there is no backlog: enough for a few attempts at an election.
+/// The number of election timeouts within which service must resume if there is no backlog. It allows a few election
+/// attempts.
 const RESUME_TIMEOUTS: u64 = 10;
-/// Election timeouts of work that a leader may queue under steady overload: `DELAY_MAX` of the core, at a rate that
-/// it may overestimate by a factor of two, because it measures whole batches and may have only two in flight.
+/// The work that a leader may queue under steady overload, in election timeouts. It is based on `DELAY_MAX` in `core/`.
+/// The leader may overestimate its rate by a factor of two, because it measures whole batches and may have only two in
+/// flight.
 const QUEUED_TIMEOUTS: u64 = 8;
-/// While a learner catches up, writes get one part in this many of the bottleneck: `Pace` of the core.
+/// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
 const SHARE_BESIDE_LEARNER: u64 = 3;
-/// Smaller frames and requests are repeated freely, and are not counted.
+/// The size in bytes from which frames and requests are counted. Smaller ones may be repeated freely.
 const LARGE: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES_MAX: u64 = 3;
@@ -62,21 +64,21 @@ pub(super) struct Overload {
     changed: Option<Time>,
     /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
-    /// The latest load: its end, its rate and the size of its values.
+    /// The latest load: its end time, its rate in bytes per second, and the size of its values in bytes.
     load: (Time, u64, u64),
-    /// Bytes of the writes of loads that have begun, that have ended, and that a leader executed while their
-    /// client waited.
+    /// Byte totals of the writes of loads: those that have begun, those that have ended, and those that a leader
+    /// executed while their client still waited.
     begun: u64,
     ended: u64,
     done: u64,
     measurement: Option<Measurement>,
     backlog: Backlog,
-    /// When the latest probe began, while it has not ended.
+    /// The start time of the pending probe, if there is one.
     probe: Option<Time>,
-    /// The requests that members have sent to each other, and their bytes.
+    /// The requests that members have sent to each other, and their total size in bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
     distinct: u64,
-    /// The batches that were proposed, and their large requests by the view that batched them.
+    /// The proposed batches, and their large requests, each paired with the view that put it into a batch.
     batches: BTreeSet<Digest>,
     logged: BTreeSet<(View, (SessionId, Sequence))>,
     /// Bytes of large frames on each link between members.
@@ -92,11 +94,12 @@ struct Measurement {
     from: Time,
     /// `Overload::done` at that time.
     done: u64,
-    /// The bytes that the bottleneck could have moved since.
+    /// The bytes that the bottleneck could have moved since `from`.
     capacity: u64,
-    /// Bytes of snapshots that each disk has moved since.
+    /// Bytes of snapshots that each disk has moved since `from`.
     snapshots: BTreeMap<NodeId, u64>,
-    /// The fewest bytes in the leader's queue in the second half of the measurement. This excludes short bursts.
+    /// The fewest bytes in the leader's queue in the second half of the measurement. Taking the minimum ignores short
+    /// bursts.
     standing_queue: u64,
 }
 
@@ -167,7 +170,7 @@ impl Overload {
 }
 
 /// Whether the resources, rather than the settings, limit throughput. With a tiny window, queue or log, or with clients
-/// that time out before a queue drains, no protocol could fill a link.
+/// that time out before a queue drains, no protocol could saturate a link.
 fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
     let options = &cluster.options;
     cluster.window >= 8
@@ -202,7 +205,7 @@ impl World {
         self.overload.changed = Some(self.now());
     }
 
-    /// A member stops, or steps down because of a fault.
+    /// Records that a member has stopped, or has stepped down because of a fault.
     pub(super) fn observe_stop(&mut self) {
         self.overload.has_crashed = true;
         self.observe_capacity_change();
@@ -229,7 +232,7 @@ impl World {
     // ---- Stability.
 
     /// Whether nothing but load can have disturbed the cluster since it had a settled leader.
-    fn is_load_alone(&self) -> bool {
+    fn is_load_the_only_disturbance(&self) -> bool {
         let Overload { is_loaded, has_crashed, leader_view, .. } = &self.overload;
         self.checks_overload() && *is_loaded && !has_crashed && leader_view.is_some()
     }
@@ -281,7 +284,7 @@ impl World {
 
     /// Reports the loss of a leader, session or lease as a violation, if load is the only disturbance.
     pub(super) fn check_stability(&mut self, what: impl FnOnce() -> String) {
-        if self.is_load_alone() {
+        if self.is_load_the_only_disturbance() {
             self.report_violation(Oracle::Stability, format!("load alone costs the cluster {}", what()));
         }
     }
@@ -318,7 +321,8 @@ impl World {
         }
     }
 
-    /// A client sends a request of this size. It may try each member, and each of them again after a refusal.
+    /// Checks the bytes that clients send, given the size of a new request. A client may try each member, and try each
+    /// again after a refusal.
     pub(super) fn check_request(&mut self, bytes: u64) {
         if self.checks_overload() && bytes >= LARGE {
             self.overload.client_bytes += bytes;
@@ -367,12 +371,13 @@ impl World {
         }
     }
 
-    /// The rate at which the fastest phase 2 quorum takes the writes of a leader; zero if nothing limits it.
+    /// The rate in bytes per second at which the fastest phase 2 quorum accepts a leader's writes; zero if nothing
+    /// limits it.
     fn bottleneck(&self, leader: NodeId) -> u64 {
         let processor = self.scenario.processor.throughput;
         let rate_of = |id: NodeId| {
             let link = if id == leader { 0 } else { self.bandwidth((leader.0, id.0)) };
-            tightest([link, self.throughput(id), self.throughput(leader), processor, u64::MAX])
+            lowest_rate([link, self.throughput(id), self.throughput(leader), processor, u64::MAX])
         };
         let Some(node) = &self.processes[usize::from(leader.0)].node else { return 0 };
         let members = || node.configuration().members().iter().copied();
@@ -385,7 +390,7 @@ impl World {
 
     fn check_goodput(&mut self, interval: Span) {
         let (now, (end, offered, value), done) = (self.now(), self.overload.load, self.overload.done);
-        let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_alone() && now < end);
+        let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_the_only_disturbance() && now < end);
         let limited = leader.map(|leader| (leader, self.bottleneck(leader)));
         let Some((leader, rate)) = limited.filter(|(_, rate)| (1..=offered).contains(rate)) else {
             return self.overload.measurement = None;
@@ -407,7 +412,7 @@ impl World {
         if now < measurement.from + measured {
             return;
         }
-        // Snapshots take their share of a disk.
+        // Snapshots use part of a disk's throughput.
         let snapshots = measurement.snapshots.values().max().copied().unwrap_or(0);
         let left = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
         let (capacity, moved, standing_queue) =
@@ -420,7 +425,7 @@ impl World {
             );
             return self.report_violation(Oracle::Goodput, text);
         }
-        // With delegates, a leader uses several links.
+        // With delegates, a leader uses several links, so its measured rate may exceed the bottleneck.
         self.check_queue(leader, standing_queue, rate.max(moved * 1_000_000_000 / measured.0));
     }
 
@@ -450,10 +455,11 @@ impl World {
         }
     }
 
-    /// The bytes that are left to move, and their time at the bottleneck. Writes that have timed out do not count.
-    /// After a crash the quorum may need a member that lacks everything, as entries or as a snapshot.
+    /// The bytes that are left to move, and the time that the bottleneck needs for them. Writes that have timed out do
+    /// not count. After a crash the quorum may need a member that must first receive everything, as entries or as a
+    /// snapshot.
     fn backlog(&self) -> (u64, Span) {
-        let (rate, deadline) = (self.usual_rate(), self.scenario.cluster.client_deadline);
+        let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
         let Overload { begun, ended, done, has_crashed, .. } = self.overload;
         let (waiting, lacking) = (begun.saturating_sub(ended), if has_crashed { done } else { 0 });
         (waiting + lacking, time_for(waiting, rate).min(deadline) + time_for(lacking, rate))
@@ -461,13 +467,13 @@ impl World {
 
     /// Whether bytes may be queued somewhere, so that the bounds of the availability oracle do not hold.
     pub(super) fn has_backlog(&self) -> bool {
-        self.usual_rate() > 0 && self.overload.is_loaded && self.overload.backlog != Backlog::None
+        self.rate_without_faults() > 0 && self.overload.is_loaded && self.overload.backlog != Backlog::None
     }
 
-    /// The tightest limit of the members without faults.
-    fn usual_rate(&self) -> u64 {
+    /// The lowest rate limit that the scenario sets for members, ignoring faults; in bytes per second.
+    fn rate_without_faults(&self) -> u64 {
         let Scenario { network, disk, processor, .. } = &self.scenario;
-        tightest([network.bandwidth, disk.throughput, processor.throughput])
+        lowest_rate([network.bandwidth, disk.throughput, processor.throughput])
     }
 }
 

@@ -33,8 +33,8 @@ pub struct Plan {
     waiting: Vec<WaitingLine>,
     /// Lines that wait for the end of an operation: client, operation number, line.
     after: Vec<(u8, u32, usize)>,
-    /// A bit set of the event kinds that lines wait for: first the lines that act after the event, then those that act
-    /// before.
+    /// Two bit sets of the event kinds that lines wait for. The first is for lines that act after the event, the second
+    /// for lines that act before it.
     wanted: [u128; 2],
     /// A bit set of the event kinds to record regardless of any line.
     seen: u128,
@@ -92,7 +92,7 @@ impl Plan {
     /// leader.
     pub fn trigger(&mut self, event: &ProtocolEvent, leads: bool, before: bool) -> Vec<(usize, Trigger)> {
         let mut lines = Vec::new();
-        // Called forevery event of a recorded run, most of which has no plan.
+        // This is called for each event of a recorded run, and usually no line is waiting.
         if self.waiting.is_empty() {
             return lines;
         }

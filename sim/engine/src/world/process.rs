@@ -23,9 +23,9 @@ pub struct Process {
     /// The disk outlives the node.
     pub disk: SimDisk,
     pub clock: Clock,
-    /// The number of times it has been started.
+    /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
-    /// The highest [level] of its program.
+    /// The highest [level] that the member's program supports.
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
@@ -33,7 +33,7 @@ pub struct Process {
     pub held: Vec<Scheduled>,
     /// The view that it leads, according to its own trace events.
     pub leading: Option<View>,
-    /// For each peer, the incarnation to which its link is up.
+    /// For each peer: the peer's incarnation if the link to it is up.
     pub links: Vec<Option<IncarnationNumber>>,
     /// When it last handed over its leadership.
     pub handed_over: Option<Time>,
@@ -45,10 +45,10 @@ pub struct Process {
     pub timer: Option<(Handle, Time)>,
     /// The effects of faults that end when the member heals.
     pub impairment: Impairment,
-    /// Set if an operation failed in this incarnation, so that the node may stop itself; with the time until the
-    /// restart.
+    /// Set if a disk operation failed in this incarnation, so that the node may stop itself. The inner value is the
+    /// time until the restart.
     pub failed: Option<Option<Span>>,
-    /// Set if an orderly shutdown was requested; with the time until the restart.
+    /// Set if an orderly shutdown was requested. The inner value is the time until the restart.
     pub stopping: Option<Option<Span>>,
     /// Whether the machine has no power, so that peers are not notified. False if only the process died.
     pub is_powered_off: bool,
@@ -60,11 +60,11 @@ pub struct Process {
     pub copied: Option<Incarnation>,
     /// Whether its disk is in the latest state or an old copy.
     pub disk_version: DiskVersion,
-    /// Whether the cluster has no use for its disk: it has none yet, or its member was removed and has stopped.
+    /// Whether the machine is a spare: it has no disk of the cluster yet, or its member was removed and has stopped.
     pub is_spare: bool,
 }
 
-/// The effects of faults on a member, apart from those on its node.
+/// The effects of faults on a member's machine, as opposed to crashes and pauses of its node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Impairment {
     /// Set if the next disk operation fails; the inner value is the time until the restart after that.

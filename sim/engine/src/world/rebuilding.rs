@@ -2,10 +2,10 @@
 //!
 //! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Executing their logs
 //! must give the same results as on the members. If the set contains a phase 1 quorum, everything that was ever chosen
-//! must be there, and so every acknowledged write.
+//! must be there, including every acknowledged write.
 //!
-//! In the middle of these runs, disks are also read without a seal, while their members keep running. Such disks must
-//! not lead to a state, because the writes that follow would be missing in it.
+//! In the middle of these runs, disks are also read without a seal, while their members keep running. Recovery must not
+//! produce a complete state from such disks, because that state would lack later writes.
 
 use super::{World, disk::Persistence};
 use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
@@ -15,7 +15,7 @@ use iosdb_core::{
     recover::{Recovery, SurvivingDisk},
 };
 
-/// Probability, per million, that a run is selected.
+/// Probability, per million, that a run includes this check.
 const REBUILD_PPM: u32 = 100_000;
 
 impl World {
@@ -37,9 +37,10 @@ impl World {
     /// Stops all members, seals and reads some disks, and checks the recovered state.
     pub(super) fn rebuild(&mut self) {
         if let Some(mut early) = self.unsealed_recovery.take() {
-            // Batches that were not chosen by then may have been replaced since, so only the result counts.
+            // Batches that were not chosen when the disks were read may have been replaced since, so only the final
+            // result is checked.
             while early.execute_next().is_some() {}
-            self.check_result(early);
+            self.check_recovered_state(early);
         }
         if !self.rebuilds() || !self.is_bootstrapped() {
             return;
@@ -81,7 +82,8 @@ impl World {
         }
     }
 
-    /// Disks that were wiped, or that the cluster has refused, do not open and are left out.
+    /// Reads the disks of these nodes for a recovery. Disks that were wiped, or that the cluster has refused, do not
+    /// open and are left out.
     fn read_disks(&mut self, nodes: NodeSet) -> Recovery<AnyService> {
         let config = self.config.as_ref().expect("set before any node starts");
         let mut recovery = Recovery::default();
@@ -100,7 +102,7 @@ impl World {
     }
 
     /// Executes the batches recovered from sealed disks, and compares the results with those of the cluster. With
-    /// `has_quorum`, they must hold everything.
+    /// `has_quorum`, the disks must hold everything that was chosen.
     fn check_rebuilt(&mut self, mut recovery: Recovery<AnyService>, has_quorum: bool) {
         self.outcome.checks.count(Oracle::Recovery);
         while let Some((index, digest)) = recovery.execute_next() {
@@ -115,11 +117,11 @@ impl World {
             let text = "the disks that are left contain a phase 1 quorum, and do not decide everything".to_string();
             return self.report_violation(Oracle::Recovery, text);
         }
-        self.check_result(recovery);
+        self.check_recovered_state(recovery);
     }
 
     /// A state that recovery reports as complete must contain everything that was chosen.
-    fn check_result(&mut self, recovery: Recovery<AnyService>) {
+    fn check_recovered_state(&mut self, recovery: Recovery<AnyService>) {
         let (is_whole, chosen) = (recovery.is_whole(), self.ghost().chosen_prefix());
         if let Ok((state, _)) = recovery.finish()
             && is_whole

@@ -1,8 +1,8 @@
 //! Finite resources: the bandwidth of links, the throughput of disks, and the time of processors.
 //!
-//! Each direction of a link is a stream behind a send buffer. Frames leave it one after the other, and only then meet
-//! the delays and faults of [`super::network`]. All files of a disk share its throughput. A processor reads the
-//! messages of one sender in order, and gives each sender an equal share of its time, as an event loop does.
+//! Each direction of a link is a stream behind a send buffer. Frames leave it one after the other, and only then are
+//! subject to the delays and faults of [`super::network`]. All files of a disk share its throughput. A processor reads
+//! the messages of one sender in order, and gives each sender an equal share of its time, as an event loop does.
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
@@ -23,47 +23,47 @@ pub(super) fn time_for(bytes: u64, rate: u64) -> Span {
     Span((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
 }
 
-/// The bytes that pass in a time.
+/// The number of bytes that pass in this time at this rate.
 pub(super) fn bytes_in(time: Span, rate: u64) -> u64 {
     (u128::from(time.0) * u128::from(rate) / SECOND) as u64
 }
 
 /// The lowest nonzero rate; zero if there is none.
-pub(super) fn tightest(rates: impl IntoIterator<Item = u64>) -> u64 {
+pub(super) fn lowest_rate(rates: impl IntoIterator<Item = u64>) -> u64 {
     rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
 }
 
-/// The use of all links, disks and processors.
+/// The current usage of all links, disks and processors.
 #[derive(Debug, Default)]
 pub(super) struct Resources {
     /// Whether anything is limited at any time of the run.
     pub are_finite: bool,
     ends: usize,
-    /// For each link: when its send buffer is empty.
+    /// For each link: when its send buffer will be empty.
     links: Vec<Time>,
-    /// For each member: when its disk has moved all bytes so far.
+    /// For each member: when its disk will have transferred all bytes submitted so far.
     disks: Vec<Time>,
     processors: Vec<Inbox>,
-    /// For each ordered pair of members.
+    /// The bulk lane of each ordered pair of members.
     pub lanes: Vec<Lane>,
 }
 
-/// The messages that wait for a processor, by self-clocked fair queueing (Golestani 1994).
+/// The messages that wait for a processor, ordered by self-clocked fair queueing (Golestani 1994).
 #[derive(Debug, Default)]
 struct Inbox {
     /// Ordered by virtual finish time (the sender's total processor time), then by arrival.
     waiting: BTreeMap<(Span, u64), (Span, Scheduled)>,
     arrivals: u64,
-    /// For each sender: the key of its latest message.
+    /// For each sender: the virtual finish time of its latest message.
     shares: BTreeMap<u8, Span>,
-    /// The message in progress, and its key.
+    /// The message in progress, and its virtual finish time.
     current: Option<(Span, Scheduled)>,
 }
 
 impl Resources {
     pub(super) fn new(scenario: &Scenario) -> Self {
         let Scenario { cluster, network, client_network, disk, processor, plan, .. } = scenario;
-        let is_limited = tightest([network.bandwidth, client_network.bandwidth, disk.throughput]) > 0
+        let is_limited = lowest_rate([network.bandwidth, client_network.bandwidth, disk.throughput]) > 0
             || processor.is_finite()
             || plan.iter().any(|line| matches!(line.action, Action::Narrow(_)));
         if !is_limited {
@@ -82,18 +82,18 @@ impl Resources {
 }
 
 impl World {
-    /// The present bandwidth of a link.
+    /// The current bandwidth of a link, in bytes per second.
     pub(super) fn bandwidth(&self, (from, to): (u8, u8)) -> u64 {
         let narrow = |end: u8| self.processes.get(usize::from(end)).map(|process| process.impairment.bandwidth);
         match (narrow(from), narrow(to)) {
-            (Some(from), Some(to)) => tightest([self.scenario.network.bandwidth, from, to]),
+            (Some(from), Some(to)) => lowest_rate([self.scenario.network.bandwidth, from, to]),
             _ => self.scenario.client_network.bandwidth,
         }
     }
 
-    /// The present throughput of a disk.
+    /// The current throughput of a disk, in bytes per second.
     pub(super) fn throughput(&self, id: NodeId) -> u64 {
-        tightest([self.scenario.disk.throughput, self.processes[usize::from(id.0)].impairment.throughput])
+        lowest_rate([self.scenario.disk.throughput, self.processes[usize::from(id.0)].impairment.throughput])
     }
 
     /// Puts bytes into the send buffer of a link. Returns when the last of them leaves, or `None` if they do not fit.
@@ -110,7 +110,8 @@ impl World {
         Some(self.occupy(link, bytes))
     }
 
-    /// Like [`World::depart`], for bytes that a window has limited already.
+    /// Like [`World::depart`], but without the limit of the send buffer. For bytes that the send window has already
+    /// limited.
     pub(super) fn occupy(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let (now, takes) = (self.now(), time_for(bytes, self.bandwidth(link)));
         let drained_at = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
@@ -124,7 +125,8 @@ impl World {
         if self.resources.are_finite { self.depart(link, bytes()) } else { Some(self.now()) }
     }
 
-    /// Schedules the end of a disk operation that begins now: its bytes pass, and then its latency.
+    /// Schedules the end of a disk operation that begins now. It takes the time to transfer its bytes, plus its
+    /// latency.
     pub(super) fn run_on_disk(&mut self, id: NodeId, op: OpId, latency: Span) {
         let (mut transferred_at, position) = (self.now(), usize::from(id.0));
         if self.resources.are_finite {
@@ -144,7 +146,7 @@ impl World {
         self.queue.put(transferred_at + latency, Class::Ready, Scheduled::DiskDone { node, op });
     }
 
-    /// Passes a message to a member as soon as its processor has had the time for it.
+    /// Passes a message to a member as soon as its processor has spent the processing time on it.
     #[inline]
     pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
         if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].is_running() {
@@ -184,7 +186,7 @@ impl World {
         self.deliver_to_member(id, item);
     }
 
-    /// A member's process has ended, and with it the work that waited for it.
+    /// Drops the work that waited for a member whose process has ended.
     pub(super) fn free_resources(&mut self, id: NodeId) {
         if self.resources.are_finite {
             self.resources.processors[usize::from(id.0)] = Inbox::default();
@@ -194,7 +196,8 @@ impl World {
     }
 }
 
-/// Rates are scaled down, and the blocks of headers and identities are not. So those cost only their latency.
+/// The bytes of an operation that count against a disk's throughput. Scenarios scale rates down, but headers and
+/// identity blocks keep their real size, so these cost only their latency.
 fn disk_bytes(action: &DiskAction) -> u64 {
     match action {
         DiskAction::Write { file: FileId::Identity, .. } => 0,

@@ -22,7 +22,7 @@ pub enum Scheduled {
         message_id: MessageId,
         message: PeerMessage,
     },
-    /// A piece of bulk data arrives at a member, or its echo.
+    /// A piece of bulk data, or the acknowledgement of a piece, arrives at a member.
     LaneSignal(LaneSignal),
     Request {
         connection: ConnectionId,
@@ -64,7 +64,8 @@ pub enum Scheduled {
         connection: ConnectionId,
         message_id: MessageId,
     },
-    /// A member learns whether the client accepts more responses (backpressure). The state is read when this happens.
+    /// A member learns whether the client accepts more responses (backpressure). The client's state is read when this
+    /// item is processed.
     Flow {
         connection: ConnectionId,
     },
@@ -156,8 +157,8 @@ pub enum Scheduled {
         /// The node whose event triggered it.
         it: Option<NodeId>,
     },
-    /// The downtime of a node is over: it starts, provided this was its latest incarnation. Zero is the time before its
-    /// first start.
+    /// The downtime of a node is over: the node starts if `incarnation` is still its latest one. Incarnation zero
+    /// stands for the first start.
     Start {
         node: NodeId,
         incarnation: IncarnationNumber,

@@ -1,17 +1,17 @@
-//! The first part of the liveness phase: clients are silent, and the healed core repairs itself.
+//! The first part of the liveness phase: clients are silent, and the healed stable members repair themselves.
 //!
-//! New writes hide faults. A batch that is never resent, a member that fetches only when it learns of a new batch, and
-//! a session that only traffic expires all recover with the next write. A real cluster may have no traffic for hours,
-//! and lose another member then. So nothing is written until
+//! New writes hide bugs. The next write repairs a batch that is never resent, a member that fetches only when it learns
+//! of a new batch, and a session that expires only under traffic. A real cluster may have no traffic for hours, and may
+//! lose another member during that time. So nothing is written until
 //! - a leader has opened its window,
-//! - all core members have the same commit index and have executed everything up to it,
+//! - all stable members have the same commit index and have executed everything up to it,
 //! - all of them have entered the last epoch, and those that were removed have stopped,
-//! - no core member has an incomplete log or an unreadable record, and
-//! - every session and lease has expired, unless that takes longer than a part of the phase.
+//! - no stable member has an incomplete log or an unreadable record, and
+//! - every session and lease has expired, unless that takes longer than a fraction of the phase (see `EXPIRY_DIVISOR`).
 //!
-//! Then one core member crashes. If the others contain a quorum of each phase, it never comes back; otherwise it
-//! restarts. Everything that clients ask for after that must be done without it, so the repair must not have left
-//! anything that only this member still knows.
+//! Then one stable member crashes. If the others contain a quorum of each phase, it never comes back; otherwise it
+//! restarts. Everything that clients ask for after that must succeed without that member, so the repair must not have
+//! left anything that only this member still knows.
 
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
@@ -37,7 +37,8 @@ impl World {
         self.settled = Some(self.now() + self.scenario.cluster.options.election_timeout);
     }
 
-    /// Whether the core has repaired itself. Checked once per heartbeat, because nothing waits for the answer.
+    /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because a late result does
+    /// no harm.
     pub(super) fn is_repaired(&mut self) -> bool {
         let now = self.now();
         if self.settled.is_some_and(|settled| now < settled) {
@@ -47,7 +48,7 @@ impl World {
         self.pending_repair().is_none()
     }
 
-    /// Describes a repair that the core has not finished, if any.
+    /// Describes a repair that the stable members have not finished, if any.
     pub(super) fn pending_repair(&self) -> Option<String> {
         let leads = |status: &Status| status.role == Role::Leader;
         if !self.processes.iter().filter_map(|process| process.node.as_ref()).any(|node| leads(&node.status())) {
@@ -96,18 +97,19 @@ impl World {
         ttl.times(EXPIRY_DIVISOR) <= within
     }
 
-    /// One more member of the core crashes: the leader half of the time.
+    /// Crashes one more stable member. Half of the time it picks the leader, if the leader is stable.
     pub(super) fn crash_once_more(&mut self) {
         let core = self.budget.core();
         let draw = |most: u64, word| self.choose.between(0, most, Stream::LastCrash, &[word]);
         let leader = self.resolve(Target::Leader, None).filter(|leader| core.contains(*leader) && draw(1, 0) == 0);
         let any = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
         let node = leader.unwrap_or(any);
-        // A client learns of a lost machine only when an attempt times out.
+        // A client notices a power loss only when an attempt times out, so that timeout must be short enough.
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         let power = draw(1, 2) == 0 && self.scenario.cluster.client_retry.times(EXPIRY_DIVISOR) <= within;
         let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
-        // A client that knows no other member cannot learn of one.
+        // The member stays down only if every client knows another stable member, because a client could not learn of
+        // one otherwise.
         let known = |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
         let leaves = self.clients.iter().all(known) && self.budget.leave(node);
         self.outcome.counters.count(Counter::LastCrashes);

@@ -22,10 +22,10 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
     let outcome = run(&calm());
     assert_eq!(outcome.violation, None);
     let get = |counter| outcome.counters.get(counter);
-    // There is a second election if the member that crashes at the end led.
+    // There is a second election if the member that crashes at the end was the leader.
     assert!((1..=2).contains(&get(Counter::ViewChanges)));
     assert_eq!((get(Counter::StepDowns), get(Counter::OutcomeUnknown)), (0, 0));
-    // The generated operations, and two of each client in the liveness phase.
+    // The generated operations, and two per client in the liveness phase.
     assert_eq!((outcome.operations, get(Counter::Answered)), (44, 44));
 }
 
@@ -266,7 +266,7 @@ fn an_old_copy_is_refused_once_the_others_have_met_a_later_incarnation() {
     let restore = "at 1600ms restore n2";
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(CopiesKnown, 1), (CopiesTurnedAway, 1), (OpensRefused, 1)]);
-    // The others already know the incarnation that begins from the copy.
+    // The restore is refused: the others have seen the incarnation that would start from the copy, but no later one.
     let outcome = planned(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
@@ -314,7 +314,7 @@ fn a_full_disk_still_takes_writes_to_allocated_space() {
 
 #[test]
 fn detects_missed_liveness_deadline() {
-    // The core is healed, but its links cannot deliver an answer in so short a time.
+    // The stable members are healed, but their links cannot deliver an answer in so short a time.
     let mut scenario = calm();
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::micros(10) };
     let violation = run(&scenario).violation.expect("nothing gets done in no time");
@@ -323,7 +323,7 @@ fn detects_missed_liveness_deadline() {
 
 #[test]
 fn detects_core_that_does_not_converge() {
-    // All client operations are done, but one core member has lost its state.
+    // All client operations are done, but one stable member has lost its state.
     let mut world = World::default();
     assert_eq!(world.run(&calm()).violation, None);
     world.settled = Some(world.now());
@@ -334,7 +334,7 @@ fn detects_core_that_does_not_converge() {
     assert_eq!(violated_oracle(&world), Some(Oracle::Liveness));
 }
 
-/// One core member loses its state.
+/// One stable member loses its state.
 fn lose_member_state(world: &mut World) {
     let one = world.budget.core().iter().next().expect("a core has members");
     world.processes[usize::from(one.0)].node = None;
@@ -353,7 +353,7 @@ fn detects_core_that_needs_traffic_to_repair() {
     };
     assert!(silent(|_| {}).0);
     assert_eq!(silent(lose_member_state), (false, Some(Oracle::Liveness)));
-    // The sessions are open for a minute. After a longer silence they would have to be gone.
+    // The sessions live for a minute. If the silent phase is long, they must have expired by its end.
     let (repaired, oracle) =
         silent(|world| world.scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(3600) });
     assert_eq!((repaired, oracle), (false, Some(Oracle::Liveness)));

@@ -25,13 +25,13 @@ impl World {
         }
     }
 
-    /// An id for the next message. It is counted in every run, so that tracing changes nothing.
+    /// An id for the next message. Ids are assigned even in runs without a trace, so that tracing changes nothing.
     pub(super) fn next_message_id(&mut self) -> MessageId {
         self.last_message_id.0 = self.last_message_id.0.wrapping_add(1);
         self.last_message_id
     }
 
-    /// Converts an endpoint number of the network to an [`End`].
+    /// Converts an endpoint number of the network to an [`Endpoint`].
     fn end(&self, number: u8) -> Endpoint {
         let nodes = self.scenario.cluster.nodes;
         if number < nodes { Endpoint::Node(NodeId(number)) } else { Endpoint::Client(number - nodes) }

@@ -2,8 +2,7 @@
 //!
 //! A trace has two kinds of reader. Programs (the diagram, the story) match on the variants and follow a message by its
 //! [`MessageId`] and a disk operation by its number. People read the lines that [`TraceEvent`] prints. The trace shows
-//! the world's view, which knows more than any node: it reports when a batch is in fact chosen, beside what the nodes
-//! believe.
+//! more than any node knows: it reports when a batch is in fact chosen, in addition to what the nodes believe.
 //!
 //! ```text
 //! Sent ──┬─> Delivered                       once for each copy that arrives,
@@ -66,7 +65,7 @@ pub enum Loss {
 pub struct FaultText {
     /// One or a few words for a diagram.
     pub label: &'static str,
-    /// A line of the trace, which begins with the member's name.
+    /// The text for a line of the trace. It is printed after the member's name.
     pub trace: String,
     /// A sentence of a story.
     pub story: String,
@@ -159,7 +158,7 @@ pub enum TraceEvent {
     /// A member was woken by its deadline or by the end of a loop iteration.
     Woken {
         node: NodeId,
-        /// True at the end of a loop iteration that gathered work.
+        /// True if the end of a loop iteration woke the member, false if its deadline did.
         turn: bool,
     },
     /// A member learns that its link to a peer works or is broken.
@@ -189,7 +188,7 @@ pub enum TraceEvent {
     },
 
     // ---- Disks.
-    /// A disk operation was submitted: readable from now on, but not durable.
+    /// A disk operation was submitted. Its writes are not durable yet.
     Written {
         node: NodeId,
         incarnation: IncarnationNumber,
@@ -264,7 +263,7 @@ pub enum TraceEvent {
         node: NodeId,
         text: FaultText,
     },
-    /// A member's disk or links are slower by the given time; zero when that is over.
+    /// A member's disk or links are slower by the given time; the time is zero when the slowdown ends.
     Slowed {
         node: NodeId,
         what: Slow,
@@ -318,7 +317,7 @@ pub enum TraceEvent {
         client: u8,
         /// A word or two for diagrams.
         label: &'static str,
-        /// The rest of a sentence that begins with the client.
+        /// The rest of a sentence that begins with the client's name.
         text: String,
     },
     /// A client's process died and a new one replaces it. Its pending operations end as unknown.

@@ -1,9 +1,9 @@
 //! Clients that watch keys, and the check of every answer they get.
 //!
-//! The simulator records each change of the store when the first member has executed it. An answer for the revisions
-//! from R up to S must hold exactly the recorded changes of these revisions that the watch asks for. This one
-//! comparison covers all guarantees: order, no repetition, no gap, whole revisions, and no progress ahead of an event.
-//! The changes themselves must fit together: each one replaces the entry that the one before has written.
+//! The simulator records each change of the store when the first member has executed it. An answer that covers a range
+//! of revisions must hold exactly those recorded changes in the range that match the watch. This one comparison covers
+//! all guarantees: order, no repetition, no gap, whole revisions, and no progress ahead of an event. The changes
+//! themselves must be consistent: each replaces the entry that the previous change of its key wrote.
 
 use super::{World, bank::is_bank_key, claims::is_claim_key, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
@@ -27,8 +27,8 @@ pub struct ChangeLog {
     changes: Vec<Change>,
     /// The first revision that is not recorded.
     next: Revision,
-    /// Revisions that were compacted before they could be recorded: intervals that include the first revision and
-    /// exclude the second.
+    /// Ranges of revisions that were compacted before they could be recorded. Each range includes its start and
+    /// excludes its end.
     gaps: Vec<(Revision, Revision)>,
     /// The keys that exist after the recorded changes. Unknown after a gap.
     entries: Option<BTreeMap<Vec<u8>, Entry>>,
@@ -114,7 +114,7 @@ impl ChangeLog {
         is_consistent
     }
 
-    /// The recorded changes of some revisions that a watch asks for.
+    /// The recorded changes in `from..next` that match a watch.
     fn wanted(&self, watch: Watch<'_>, from: Revision, next: Revision) -> impl Iterator<Item = &Change> {
         let first = self.changes.partition_point(|change| change.revision < from);
         let changes = self.changes[first..].iter().take_while(move |change| change.revision < next);
@@ -135,7 +135,7 @@ impl ChangeLog {
         self.changes.last().map_or(Revision(0), |change| change.revision)
     }
 
-    /// Whether these are the entries with a prefix as they were at a revision.
+    /// Whether `pairs` are exactly the entries that had this prefix at revision `at`.
     pub fn matches_at<'a>(&self, at: Revision, prefix: &[u8], pairs: impl Iterator<Item = Pair<'a>>) -> bool {
         let mut entries = BTreeMap::new();
         let changes = self.changes.iter().take_while(|change| change.revision <= at);
@@ -155,7 +155,7 @@ impl ChangeLog {
 }
 
 impl World {
-    /// Records the changes that a member has executed, if it is the first.
+    /// Records the changes that a member has executed, if it is the first member to execute them.
     #[inline]
     pub(super) fn record_changes(&mut self, id: NodeId) {
         let workload = &self.scenario.workload;
@@ -200,7 +200,8 @@ impl World {
             let rng_key = [u64::from(client_id), u64::from(incarnation), u64::from(number)];
             let at =
                 self.now() + self.choose.span((Span::ZERO, Span(self.scenario.run.0 / 2)), Stream::Watch, &rng_key);
-            // Some watches begin at the first revision, some later, and some wait for a revision that is not there yet.
+            // Some watches begin at the first revision, some later, and some wait for a revision that does not exist
+            // yet.
             let from = Revision(self.choose.between(0, 40, Stream::Watch, &[rng_key[0], rng_key[1], rng_key[2], 1]));
             self.queue.put(
                 at,
@@ -229,7 +230,7 @@ impl World {
         }
     }
 
-    /// A client gets events.
+    /// Checks the events that a client receives for a watch.
     pub(super) fn check_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
         self.outcome.checks.count(Oracle::Watch);
         let client = &mut self.clients[usize::from(client_id)];
@@ -265,7 +266,8 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// A watch has ended. This is valid only if its missing events are compacted; the client then restarts the watch.
+    /// A watch has ended. This is valid only if the events that it has not received yet were compacted; the client then
+    /// restarts the watch.
     pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
@@ -330,7 +332,7 @@ mod tests {
         (world, watch)
     }
 
-    /// Answers to a watch, each with the revision from which the next one continues.
+    /// Answers to a watch, each with the revision from which the next answer continues.
     type Answers<'a> = &'a [(&'a [Event<'a>], u64)];
 
     fn violated_oracle(answers: Answers<'_>) -> Option<Oracle> {

@@ -105,7 +105,7 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
                 for (revision, expected) in known {
                     assert_eq!(state(&copy, *revision), *expected, "seed {seed}, revision {revision}");
                 }
-                // States that came while the snapshot was taken were not recorded.
+                // The states reached during the snapshot were not recorded.
                 states.clear();
             }
             let oldest = harness.store.history.compacted();

@@ -1,4 +1,4 @@
-//! Restores of a store: the numbers that they continue at, its leases, and what a backup holds.
+//! Tests of restoring a store: where its counters continue, what happens to leases, and what a backup contains.
 
 use crate::{BackupFilter, Keys, Operation, Store, request::encode};
 use alloc::{collections::BTreeSet, vec, vec::Vec};

@@ -1,4 +1,4 @@
-//! The store behind sessions.
+//! Tests of the store together with the session layer.
 
 use crate::Store;
 use alloc::{format, vec::Vec};
@@ -30,7 +30,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let value = "v".repeat((1 << 20) - 100);
     let put = crate::text::parse_line(&format!("put long {value}")).unwrap().1;
     apply(&mut machine, request(1, &put));
-    // Each reply has the value twice, and 32 of them fill the room of all sessions.
+    // Each reply contains the value twice, and 32 replies fill the reply cache of all sessions.
     let read = "get long; get long";
     let line =
         |condition| crate::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;

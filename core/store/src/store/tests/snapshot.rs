@@ -118,7 +118,7 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
         let (mut restored, history) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
         assert_eq!(history, load.history);
         assert_eq!(restored.state_hash(), original.state_hash(), "seed {seed}");
-        // It has the same sessions, with the same replies and the same expiry.
+        // The restored machine has the same sessions, with the same replies and the same expiry.
         let mut original = original;
         let mut replay = Load { sessions: load.sessions.clone(), ..Load::new(Store::default(), !seed) };
         replay.time = load.time;

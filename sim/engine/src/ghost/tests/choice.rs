@@ -166,7 +166,8 @@ fn detects_leading_a_foreign_or_reused_view() {
     }
 }
 
-/// A batch that is not chosen yet may still be: through the members that accepted it and those that may yet accept it.
+/// A batch that is not chosen yet may still become chosen, by the members that have accepted it together with those
+/// that may still accept it.
 #[test]
 fn detects_conflict_with_batch_that_may_still_be_chosen() {
     let (old, new) = (view(1, N0), view(2, N2));
@@ -195,7 +196,7 @@ fn detects_unconfirmed_leader_read() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
     let ack = |view| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
-    // The events between the arrival of the read and its answer, and the tag that is answered.
+    // Each case has the events between the arrival of the read and its answer, and the tag that is answered.
     for (followed, restarts, tag, valid) in [
         (Some(view), false, 5, true),
         (None, false, 5, false),
@@ -242,7 +243,8 @@ fn detects_unconfirmed_read_index() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     let index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
-    // Whether the leader is followed after the read arrived at n2, then which member sends which read index.
+    // Each case says whether the leader is followed after the read arrived at n2, and which member then sends which
+    // read index.
     for (followed, sender, reported, valid) in [
         (true, N0, Some(Index::ZERO), true),
         (false, N0, Some(Index::ZERO), false),
@@ -270,8 +272,8 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
         PeerMessage::HighWater { nonce, high, commit_index, view }
     };
-    // The member that reports its last index before the read arrives, the one that does so after it, whether n2 has
-    // executed as much as n0, and the expected violation.
+    // Each case has the member that reports its last index before the read arrives, the one that does so afterwards,
+    // whether n2 has executed as much as n0, and the expected violation.
     for (before, after, executes, wrong) in [
         (None, Some((N1, 1)), true, None),
         (Some((N1, 1)), None, true, Some("only {n2} told")),
@@ -393,7 +395,8 @@ fn detects_inconsistent_or_unrequested_reply() {
 
 #[test]
 fn detects_log_time_that_runs_fast_or_backward() {
-    // After one second of real time. Clocks are at most 1000 ppm fast, with a millisecond of slack.
+    // Each case has the log time in milliseconds after one second of real time. Clocks are at most 1000 ppm fast, with
+    // a millisecond of slack.
     for (log_time, valid) in [(1_000, true), (1_101, true), (1_103, false), (99, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 1);
@@ -438,7 +441,8 @@ fn stamps_continue_from_the_previous_one_in_small_steps() {
         test.chooses(1, 100);
         test.now = test.now + Span::secs(2);
         test.applies(N0, 1, 100, Span::millis(100), 0);
-        // The same within one view and across a change of view whose new leader has executed the first index.
+        // The same rule holds within one view and across a change of view whose new leader has executed the first
+        // index.
         let second = view(2, N1);
         let mut next = Fixture::with_leader(N0, N1, 1);
         next.chooses(1, 100);

@@ -157,7 +157,7 @@ fn detects_promise_that_omits_an_acceptance() {
     }
 }
 
-/// A repeated promise may leave after its view has begun to propose.
+/// A repeated promise may be sent after the leader of its view has begun to propose.
 #[test]
 fn a_promise_need_not_report_proposals_of_its_own_view() {
     for (view, valid) in [(view(2, N2), true), (view(2, N0), false)] {
@@ -189,7 +189,7 @@ fn promise_must_report_only_earlier_commits() {
     }
 }
 
-/// Swarm seed 1081369: with a slow disk, a promise left only after the node had promised a higher view as well. The
+/// Swarm seed 1081369: with a slow disk, a promise was sent only after the node had promised a higher view as well. The
 /// rule wrongly required it to include records that had become durable in between.
 #[test]
 fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
@@ -343,7 +343,7 @@ fn detects_read_after_snapshot_loss() {
         if lost {
             test.note(N1, Note::SnapshotLost { index: Index(1) });
         }
-        // A snapshot that can no longer be served costs nothing to a member that has executed as much.
+        // Losing a snapshot does not affect reads at a member that has already executed up to its index.
         test.note(N0, Note::SnapshotLost { index: Index(1) });
         for node in [N0, N1] {
             let stale = ClientRequest::new(1, Body::Read { mode: ReadMode::Stale, payload: "".into() });

@@ -136,7 +136,7 @@ impl Fixture {
         self.sends(node, PeerMessage::Promise(Box::new(promise(view, entries))));
     }
 
-    /// Proposed by n0 in view 1.n0 and stored by n0 and n1.
+    /// Makes a batch chosen: n0 proposes it in view 1.n0, and n0 and n1 store it.
     fn chooses(&mut self, index: u64, number: u64) {
         let view = view(1, N0);
         self.proposes(view, index, number);

@@ -11,7 +11,7 @@ use crate::scenario::{
 use iosdb_core::{Configuration, Epoch, Setting, Span};
 use std::fmt;
 
-/// `KEY=VALUE ...`: the settings that a change sets, and its minimum level. Other settings stay unchanged.
+/// `KEY=VALUE ...`: the settings that a change modifies, and its minimum level. Other settings stay unchanged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
     pub values: Vec<Setting>,

@@ -105,10 +105,10 @@ faults! {
     /// The next disk operation that completes on the node fails with an I/O error. Its writes are readable, but no
     /// later sync makes them durable. The node stops itself; `restart_after` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
-    /// The node's disk has no space for a new file or a longer one. Creating one fails and may leave a part of it.
+    /// The node's disk has no space for a new file or a longer one. Creating a file fails and may leave a partial file.
     /// Several such faults do not add up: there is space again when the first of them ends.
     ///
-    /// If it is `blocked`, the disk takes no writes at all, as after its directory was deleted or unmounted. The driver
+    /// With `blocked`, the disk takes no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
     "full" FillDisk { node: Target, blocked: Blocked, lasting: FaultDuration }
     /// Damages durable bytes of a node, as far as the fault budget allows. If the disk has no bytes of that kind, the
@@ -116,17 +116,18 @@ faults! {
     /// index, a keyed random choice selects the record.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
-    /// be in the core. Without `disk beyond=on` this has no effect before the cluster is bootstrapped.
+    /// be a stable member. Without `disk beyond=on` this has no effect before the cluster is bootstrapped.
     "wipe" WipeDisk { node: NodeId }
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
-    /// undoes everything since. Only allowed while every two quorums that must intersect have another member in common.
+    /// undoes every write made since the fault began. Only allowed while every two quorums that must intersect have
+    /// another member in common.
     "lie" Lie { node: Target }
     /// Copies the node's data directory as it can be read at that moment.
     "copy" CopyDisk { node: Target }
     /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. Allowed in two
     /// cases: the restore is undetectable, and every two quorums that must intersect have another member in common; or
     /// every other running member knows a later incarnation. In the second case the node has to stop itself, so it
-    /// cannot be in the core.
+    /// cannot be a stable member.
     "restore" RestoreDisk { node: Target }
     /// Sets the rate error of the node's clock.
     "skew" Skew { node: Target, ppm: Ppm }
@@ -158,7 +159,7 @@ faults! {
     "replace" Replace { node: NodeId, lasting: FaultDuration }
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over, and the change is requested. A
-    /// change is requested only if the core still contains both quorums after it.
+    /// change is requested only if the stable members still contain a quorum of each phase after it.
     "members" Members { nodes: NodeSet, lasting: FaultDuration }
     /// Repeats `change leader` until the cluster reaches the given epoch, by any change, or until the faults end.
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }

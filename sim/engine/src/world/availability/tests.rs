@@ -30,7 +30,7 @@ fn service(world: &mut World, id: NodeId) -> &mut MemberService {
     &mut world.availability.members[usize::from(id.0)]
 }
 
-/// The rules that hold only while nothing disturbs the core.
+/// The rules that hold only while nothing disturbs a healthy set.
 const CORE_RULES: [Case; 4] = [
     ("nobody has led", |world, now, _, _| {
         world.availability.last_leader.1 = Time::ZERO;

@@ -2,9 +2,10 @@
 //!
 //! - The number of clients that believe they hold a claim never exceeds the number of permits.
 //! - The key of a holder exists until the holder's deadline, and is gone once its release is acknowledged.
-//! - Tokens grow from holder to holder, and no write of an earlier holder follows one of a later holder.
-//! - The value of a leader never goes back to an earlier one.
-//! - An observer reports only states of the election that existed, in their order, and the last one in the end.
+//! - Tokens grow from holder to holder, and no write of an earlier holder takes effect after a write of a later holder.
+//! - The value that a leader proclaims never returns to an earlier value.
+//! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
+//!   reports the last state.
 
 use super::{GUARDED, QUEUE};
 use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::ClaimKind, world::World};
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 /// The claims as applications see them, and as the store has executed them.
 #[derive(Debug)]
 pub struct ClaimLog {
-    /// The last report to each holder, until it stops or dies.
+    /// For each holder: the last report that it received. The entry is removed when the client stops holding or dies.
     holders: BTreeMap<u8, Holding>,
     last_token: Revision,
     /// The highest token in the guarded key.
@@ -50,7 +51,8 @@ impl ClaimLog {
         self.holders.contains_key(&client_id)
     }
 
-    /// The new process of a client must not report an earlier state than the process before it.
+    /// Registers a new process of an observing client. It must not report an earlier state than the client's previous
+    /// process did.
     pub(super) fn begin_observing(&mut self, client_id: u8) {
         self.observers.entry(client_id).or_insert(Observed { index: 0, has_reported: false }).has_reported = false;
     }
@@ -79,7 +81,7 @@ impl ClaimLog {
 }
 
 impl World {
-    /// A client learns that it holds its claim. Returns whether it did not hold it before.
+    /// Checks a client's report that it holds its claim. Returns whether the claim is newly held.
     pub(super) fn check_holder(&mut self, client_id: u8, holding: Holding) -> bool {
         self.outcome.checks.count(Oracle::Lock);
         let (now, kind, log) = (self.now(), self.scenario.workload.claim, &mut self.claim_log);
@@ -111,7 +113,7 @@ impl World {
         }
     }
 
-    /// The store has answered the revocation of a claim's lease.
+    /// Checks that a claim's key is gone once the store has answered the revocation of its lease.
     pub(super) fn check_released(&mut self, client_id: u8, fence: &Fence) {
         if self.claim_log.queue.iter().any(|entry| entry.fence == *fence) {
             let text =
@@ -139,7 +141,7 @@ impl World {
         self.trace_claim(client_id, "observes", || format!("observes {}", describe()));
     }
 
-    /// A change of the store, when the first member executes it.
+    /// Checks a change of the store when the first member executes it.
     pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
         let (now, key, written) = (self.now(), event.pair.key, number(event.pair.value).filter(|_| !event.deleted));
         if let Some(token) = written.filter(|_| key == GUARDED) {

@@ -32,13 +32,14 @@ use iosdb_store::{
 
 /// The name of the lock, election or semaphore.
 const NAME: &str = "lock";
-/// The keys of its queue begin with this.
+/// The key prefix of the queue of claims.
 const QUEUE: &[u8] = b"lock/";
 /// The key that holders write.
 const GUARDED: &[u8] = b"guarded";
-/// Each recipe numbers its operations and watches within a range of this size, and is known by the first number.
+/// Each recipe numbers its operations and watches within a range of this size, and is identified by the first number of
+/// its range.
 const ID_RANGE: u64 = 1 << 20;
-/// The first range belongs to a client's observer. Those of its claims follow.
+/// The start of the first range, which belongs to a client's observer. The ranges of the client's claims follow.
 const OBSERVER_ID: u64 = 1 << 40;
 /// The operation number of a holder's own writes, within the range of its claim. Nobody waits for their outcome.
 const WRITE_ID: u64 = ID_RANGE - 1;
@@ -47,10 +48,11 @@ pub const LEASE_MAX: Span = Span::millis(1500);
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a difference of
 /// 1 %, and the clocks of members use the rest.
 const SKEW: i64 = 9000;
-/// In a healed cluster, a waiter gives up after this many failed requests. Its lease may be shorter than a round trip.
+/// In a healed cluster, a waiter gives up after this many failed requests. It might never succeed, because its lease
+/// may be shorter than a round trip.
 const FAILURES_MAX: u8 = 4;
 
-/// Whether only claims and holders write this key.
+/// Whether this is one of the keys that only claims and their holders write.
 pub fn is_claim_key(key: &[u8]) -> bool {
     key == GUARDED || key.starts_with(QUEUE)
 }
@@ -76,14 +78,14 @@ struct RunningRecipe<R> {
 #[derive(Debug)]
 struct SimClaim {
     running: RunningRecipe<Claim>,
-    /// The first number of its range.
+    /// The first number of the claim's id range.
     id: u64,
     ttl: Span,
-    /// How long the application holds it.
+    /// How long the application holds the claim.
     hold_time: Span,
-    /// Its key, from the first time that it is held.
+    /// The claim's key and fencing token; `None` until the claim is first held.
     fence: Option<Fence>,
-    /// When it ended, on its own clock.
+    /// When the claim ended, by the recipe's own clock.
     ended: Option<Time>,
     /// Requests that have failed since the cluster healed.
     failures: u8,
@@ -120,7 +122,8 @@ impl<R: Recipe> RunningRecipe<R> {
 }
 
 impl World {
-    /// Starts the recipes of a new client process. Observers are the last clients, and claims begin at the first.
+    /// Starts the recipes of a new client process. The clients with the lowest ids make claims, and those with the
+    /// highest ids observe.
     pub(super) fn begin_claims(&mut self, client_id: u8) {
         let workload = &self.scenario.workload;
         let observes = workload.lockers > 0 && self.scenario.cluster.clients - client_id <= workload.observers;
@@ -225,7 +228,7 @@ impl World {
         outputs.into_iter().filter_map(perform).collect()
     }
 
-    /// Returns the id of the claim.
+    /// Creates the client's next claim and returns its id.
     fn new_claim(&mut self, client_id: u8) -> u64 {
         let (begun, choose) = (self.recipes(client_id).begun, self.choose);
         let workload = &self.scenario.workload;
@@ -280,7 +283,7 @@ impl World {
                 self.pass_to_claim(client_id, &ClientOutput::Complete { operation, outcome });
                 return None;
             }
-            // One session keeps the order of its writes, but a driver may use several.
+            // The write may be delayed: a session keeps its writes in order, but a driver may use several sessions.
             Some(3) if execution_mode == ExecutionMode::Write => {
                 let delay = self.choose.span((Span::ZERO, Span::millis(200)), Stream::Claim, &rng_key[..4]);
                 self.schedule_claim_step(client_id, delay, ClaimStep::LateWrite(payload));
@@ -314,7 +317,7 @@ impl World {
             Report::Ended(end) => {
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::GivenUp);
-                // The leases of other claims may be shorter than any answer takes.
+                // Only a lease that the scenario sets is checked. A random lease may be shorter than any round trip.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
                     self.check_stability(|| format!("the lease of c{client_id}"));
                 }
@@ -379,7 +382,7 @@ impl World {
     fn finish_claim(&mut self, client_id: u8, id: u64, is_answer: bool) {
         let now = self.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
-        // After a time to live, a claim stops trying to revoke its lease.
+        // A claim stops trying to revoke its lease one time to live after it has ended.
         let is_revoked = is_answer && claim.ended.is_some_and(|ended| claim.running.clock.at(now) < ended + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
             self.check_released(client_id, &fence);
@@ -418,8 +421,8 @@ impl World {
         })
     }
 
-    /// The cluster has healed, and holders release their claims. With a long `lease`, a waiter could wait for a dead
-    /// holder beyond the end of the run, so it leaves too.
+    /// Makes holders release their claims once the cluster has healed. With a long `lease`, a waiter could wait for a
+    /// dead holder beyond the end of the run, so waiters give up too.
     pub(super) fn release_claims(&mut self) {
         let is_long = self.scenario.workload.lease > Span::ZERO;
         for client_id in 0..self.scenario.cluster.clients {
@@ -444,14 +447,14 @@ impl World {
         } else if self.claim_log.has_stale_observer() {
             Some("an observer has not reported the last change of the leader")
         } else {
-            // If the leader is outside the core, a member may never learn that a key is gone.
+            // If the leader is not a stable member, a member may never learn that a key is gone.
             (!self.leader_is_cut_off() && self.budget.core().iter().any(has_keys))
                 .then_some("the key of a claim is left")
         }
     }
 }
 
-/// Whether a request replaces the value of a leader. Only those compare the revision of the last write.
+/// Whether a request replaces the value of a leader. Only such requests compare the revision of the last write.
 fn is_proclamation(payload: &[u8]) -> bool {
     let Some(Operation::If { compares, .. }) = List::<Operation<'_>>::new(payload).items().next() else { return false };
     compares.items().any(|compare| matches!(compare.target, iosdb_store::Target::Modified(_)))

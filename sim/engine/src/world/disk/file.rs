@@ -12,7 +12,7 @@ pub(super) struct CachedWrite {
     pub(super) incarnation: u32,
     pub(super) offset: u64,
     pub(super) bytes: Bytes,
-    /// A sync over it failed. The page cache then marks it clean, so no later sync writes it.
+    /// Whether a sync of this write failed. The page cache then marks the write as clean, so no later sync stores it.
     pub(super) dropped: bool,
 }
 
@@ -41,7 +41,8 @@ pub(super) struct File {
 }
 
 impl File {
-    /// Makes all earlier writes durable, except those that a failed sync dropped and that `writes` does not overwrite.
+    /// Makes all earlier writes durable. A write that a failed sync has dropped stays unsynced, unless `writes`
+    /// overlaps it.
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;

@@ -38,7 +38,7 @@ fn budget(quorum: QuorumSpec, core: &[u8]) -> FaultBudget {
     budget
 }
 
-/// Runs a journal until it has nothing left to do, including idle slots.
+/// Runs a journal until it has nothing left to do, including the id slots that it writes when idle.
 fn run(journal: &mut Journal, budget: &mut FaultBudget, id: NodeId) {
     let (mut out, mut now) = (Vec::new(), Time::ZERO);
     for _ in 0..20 {

@@ -20,7 +20,7 @@ const CHANGE_TAG: u64 = 9;
 
 impl Fault for Change {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.ask_to_set(Target::Node(occurrence.node()), &self.settings)
+        world.request_settings(Target::Node(occurrence.node()), &self.settings)
     }
 }
 
@@ -29,7 +29,7 @@ impl Fault for Reconfigure {
         if world.last_epoch() >= self.retry.until {
             return false;
         }
-        world.ask_to_set(Target::Leader, &self.settings);
+        world.request_settings(Target::Leader, &self.settings);
         let occurrence = Occurrence { nth: occurrence.nth + 1, ..occurrence };
         world.schedule_after(Some(self.retry.every), Scheduled::Fault { occurrence, begins: true });
         true
@@ -42,9 +42,9 @@ impl World {
         self.ghost.as_ref().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
     }
 
-    /// Asks a member for these settings. A change that sets nothing new begins an epoch, too. Returns false if there is
-    /// no such member, or if it is down or paused.
-    fn ask_to_set(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
+    /// Asks a member for these settings. Even a change that alters nothing begins a new epoch. Returns false if there
+    /// is no such member, or if it is down or paused.
+    fn request_settings(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
         let Some(roster) = self.roster_of(target) else { return false };
         let mut change = iosdb_core::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
         values.iter().for_each(|setting| setting.apply(&mut change.draft));
@@ -60,8 +60,8 @@ impl World {
         Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
     }
 
-    /// Asks for the change that carries out `edit`, if there is one. Half of the requests go to any member, which
-    /// forwards them.
+    /// Asks for the change that carries out `edit`, if a change is needed. Half of the requests go to a random member,
+    /// which forwards them.
     pub(super) fn ask_to_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];

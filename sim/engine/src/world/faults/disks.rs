@@ -1,5 +1,5 @@
-//! Faults of disks, and of slow disks and links. `lying_disk.rs` and `bit_rot.rs` have the effects that are more than a
-//! few lines.
+//! Faults of disks, including slow disks, and slow links. The longer implementations are in `lying_disk.rs` and
+//! `bit_rot.rs`.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -44,7 +44,7 @@ impl World {
 }
 
 impl Fault for FailDisk {
-    /// Counted and described when the operation fails.
+    /// The fault is counted and traced later, when the disk operation fails.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.processes[usize::from(occurrence.node().0)].impairment.failing = Some(self.restart_after);
         true
@@ -52,7 +52,7 @@ impl Fault for FailDisk {
 }
 
 impl Fault for FillDisk {
-    /// Counted when the member finds that there is no space.
+    /// The fault is counted later, when the member finds that there is no space.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let node = occurrence.node();
         if self.blocked.0 {
@@ -88,7 +88,8 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         if mem::replace(&mut process.impairment.blocked, blocked) != blocked {
             let event = Scheduled::DiskBlocked { node: (id, process.incarnation), blocked };
-            // In the event queue it would overtake older notifications if the pause ends at this instant.
+            // Hold the notification for a paused node. In the event queue it would overtake older notifications if the
+            // pause ends at this instant.
             if process.paused {
                 process.held.push(event);
             } else {
@@ -99,7 +100,7 @@ impl World {
 }
 
 impl Fault for WipeDisk {
-    /// Rule 4 of the fault budget must allow it.
+    /// Wipes the disk, if rule 4 of the fault budget allows it.
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let node = self.node;
         if !world.budget.may_wipe(node, world.is_bootstrapped()) {

@@ -28,7 +28,8 @@ impl World {
         true
     }
 
-    /// Ends a block, permanently if this was the last time. Returns whether it still existed.
+    /// Ends one occurrence of a block, and removes the block if this was the `last` occurrence. Returns whether the
+    /// block still existed.
     fn unblock(&mut self, occurrence: Occurrence, last: bool) -> bool {
         let block = BlockId(occurrence.line);
         let existed = self.network.set_active(block, false);

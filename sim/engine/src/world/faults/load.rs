@@ -1,4 +1,4 @@
-//! Load above the capacity, and faults that take capacity away.
+//! Load that exceeds the cluster's capacity, and faults that reduce capacity.
 
 use super::{Fault, Occurrence};
 use crate::{

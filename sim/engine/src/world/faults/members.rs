@@ -17,7 +17,7 @@ use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span
 const JOINS_AFTER: Span = Span::millis(10);
 
 impl Fault for Replace {
-    /// Rule 4 of the fault budget must allow it.
+    /// Replaces the disk, if rule 4 of the fault budget allows it.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         if occurrence.nth == 0 || !world.has_joined(self.node) {
             return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
@@ -49,7 +49,7 @@ impl Fault for Members {
 }
 
 impl World {
-    /// The operator's next step towards these members: to start new disks, and to ask for the change.
+    /// Takes the operator's next step towards the `wanted` members: starts new disks, and asks for the change.
     fn step_towards(&mut self, roster: &Roster, wanted: NodeSet, force: bool) {
         let members: NodeSet = roster.voters.keys().copied().collect();
         let (add, mut remove) = (wanted.difference(members), members.difference(wanted));
@@ -68,7 +68,7 @@ impl World {
         self.ask_to_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
     }
 
-    /// Gives a machine an empty disk that joins the running cluster. Returns false if no running member is
+    /// Gives a machine an empty disk with which it joins the running cluster. Returns false if no running member is
     /// bootstrapped.
     fn join(&mut self, id: NodeId) -> bool {
         let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);

@@ -29,7 +29,7 @@ impl Fault for Miscount {
 
 impl World {
     /// Whether a member leads, and another one has reported wrong hashes.
-    pub(in crate::world) fn leads_miscounting(&self, node: NodeId) -> bool {
+    pub(in crate::world) fn leads_after_miscount(&self, node: NodeId) -> bool {
         self.processes[usize::from(node.0)].leading.is_some()
             && self.outcome.counters.get(Counter::StatesMiscounted) > 0
     }
@@ -45,7 +45,7 @@ impl World {
 }
 
 impl Fault for Outbid {
-    /// A forged answer to a pre-vote: it is only a hint, and changes no promise.
+    /// Sends each member a forged answer to a pre-vote. Such an answer is only a hint, and changes no promise.
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let nodes = world.processes.len() as u8;
         if nodes == 1 {

@@ -36,9 +36,9 @@ impl Fault for Inspect {
     }
 }
 
-/// One request of each kind. Their tags differ from those of transfers and changes.
+/// Builds one request of each kind. Their tags differ from those of transfers and changes.
 fn inspection_requests() -> Vec<ClientRequest> {
-    // Sessions are registered at an index from 1 on, so this id is unused.
+    // Sessions are registered at index 1 or later, so this id is unused.
     let session = SessionId { index: Index::ZERO, position: 0 };
     let long = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
     vec![
@@ -55,9 +55,9 @@ fn inspection_requests() -> Vec<ClientRequest> {
 }
 
 impl World {
-    /// Sends a member a request of an operator, who ignores the answer. Checks still see it.
+    /// Sends an operator's request to a member. The operator ignores the answer, but the checks still see it.
     pub(in crate::world) fn send_operator_request(&mut self, node: NodeId, request: ClientRequest) {
-        // An event at an earlier request may have stopped the process.
+        // A plan line triggered by an earlier request may have stopped the process.
         if !self.processes[usize::from(node.0)].is_running() {
             return;
         }
@@ -68,7 +68,8 @@ impl World {
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }
 
-    /// Records the outcome of a transfer. Every read of the operator is invalid, so none may have a result.
+    /// Records the outcome of a transfer. Also checks that no read of the operator gets a result, because all of those
+    /// reads are invalid.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
             // Another service may accept the invalid payload.
@@ -90,8 +91,7 @@ impl World {
         self.outcome.marks.insert(mark);
     }
 
-    /// Late copies of the first and the last write that were answered. They must get the same answer again, or be
-    /// refused.
+    /// Builds duplicates of the first and the last answered write. They must get the same answer again, or be refused.
     fn answered_writes(&self) -> Vec<ClientRequest> {
         let operations = self.history.operations().iter();
         let answered =

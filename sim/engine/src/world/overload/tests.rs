@@ -66,7 +66,7 @@ fn overload_must_use_half_of_the_bottleneck() {
 #[test]
 fn service_must_resume_after_twice_the_time_of_the_backlog() {
     let mut world = loaded();
-    // Two election timeouts at the bottleneck.
+    // The bottleneck needs two election timeouts for this load.
     world.observe_load(Writes { writes: 10, value: 10_000, over: Span::ZERO });
     advance_idle(&mut world, RESUME_TIMEOUTS + 3, |_| {});
     assert_eq!(violated_oracle(&world), None);
