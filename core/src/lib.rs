@@ -6,7 +6,7 @@
 //! Three nodes agree on a write to the key-value store:
 //!
 //! ```
-//! use iosdb_core::{RamCluster, ids::NodeId, time::Span};
+//! use iosdb_core::{NodeId, RamCluster, Span};
 //! use iosdb_store::{Operation, Store, encode};
 //!
 //! let mut cluster = RamCluster::new(3, Store::default());

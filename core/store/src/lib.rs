@@ -2,7 +2,7 @@
 //! watches and leases. A server replicates a [`Store`]; a client uses this crate to encode requests and decode replies.
 //!
 //! ```
-//! use iosdb_core::{RamCluster, ids::NodeId};
+//! use iosdb_core::{NodeId, RamCluster};
 //! use iosdb_store::{Operation, OperationReply, Reply, Store, encode};
 //!
 //! let mut cluster = RamCluster::new(3, Store::default());

@@ -4,7 +4,7 @@
 //! responses of the node, a [`MemberStatus`] and the time. It returns bytes for clients and requests for the node.
 //!
 //! ```
-//! # use iosdb_core::{ids::ConnectionId, interface::Input, message::ClientResponse, time::Time};
+//! # use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse};
 //! # use iosdb_gateway::{Gateway, Limits, MemberStatus};
 //! # fn example(now: Time, status: MemberStatus, received: &[u8], responses: Vec<(ConnectionId, ClientResponse)>) {
 //! let (mut gateway, client) = (Gateway::new("http", Limits::default(), 42), ConnectionId(0));
