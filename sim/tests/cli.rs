@@ -93,9 +93,9 @@ fn a_study_prints_and_writes_its_figures() {
 #[test]
 fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
-    // Enough commits that random variation in a tenth stays below the permitted growth. The 99th percentile depends on
-    // only ten requests; with this seed their latencies are similar.
-    let few = ["endurance", "--seed", "2", "--commits", "10000", "--snapshot-interval", "100"];
+    // Enough commits that random variation in a tenth stays below the permitted growth. The 99th percentile then
+    // depends on 30 requests.
+    let few = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
     let text = check(folder.path(), &few, 0, "snapshots");
     for part in ["tenth", "holds  events", "holds  disk"] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
