@@ -44,7 +44,10 @@ pub(super) struct Setting {
 
 /// A row is a description and `key: type => field of Draft;`. `, Change::X` before the `;` is for `ios cluster set`.
 macro_rules! settings {
-    ($([$section:literal] $($(#[doc = $doc:literal])+ $key:ident: $type:expr => $($field:ident).+ $(, $change:path)?;)+)+) => {
+    ($(
+        [$section:literal]
+        $($(#[doc = $doc:literal])+ $key:ident: $type:expr => $($field:ident).+ $(, $change:path)?;)+
+    )+) => {
         pub(super) static SETTINGS: &[Setting] = &[$($(Setting {
             section: $section,
             key: stringify!($key),

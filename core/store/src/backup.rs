@@ -7,7 +7,7 @@ use crate::store;
 use alloc::vec::Vec;
 use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
 
-/// Takes the stream of a [snapshot](iosdb_core::service::snapshot), and returns the parts that belong in a backup.
+/// Takes the stream of a [snapshot](iosdb_core::service::Snapshotter), and returns the parts that belong in a backup.
 /// Buffers at most one incomplete part.
 #[derive(Default, Debug)]
 pub struct BackupFilter {

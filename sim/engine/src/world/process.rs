@@ -25,7 +25,7 @@ pub struct Process {
     pub clock: Clock,
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
-    /// The highest [level] that the member's program supports.
+    /// The highest level that the member's program supports.
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,

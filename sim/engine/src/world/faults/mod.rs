@@ -29,9 +29,9 @@ pub(crate) trait Fault: fmt::Debug {
     /// Begins the fault, for the first time or again. Returns whether it had an effect.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
-    /// Ends the fault after the time in its [`FaultDuration`](crate::scenario::Lasting) field; faults without that
-    /// field never end by themselves. `last` is false if the fault recurs. Returns whether the fault can still recur: a
-    /// heal ends a recurring partition permanently.
+    /// Ends the fault after the time in its [`FaultDuration`](crate::scenario::FaultDuration) field; faults without
+    /// that field never end by themselves. `last` is false if the fault recurs. Returns whether the fault can still
+    /// recur: a heal ends a recurring partition permanently.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
         unreachable!("{self:?} does not end by itself")
     }
