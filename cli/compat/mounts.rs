@@ -180,6 +180,6 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     eventually("the member waits", || cluster.log(0).contains("cannot be resolved yet"));
     // Written in place, because the bind mount shows this very file.
     fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", own_address())).unwrap();
-    cluster.leader();
+    eventually("the member leads", || cluster.status(0).is_some_and(|status| status.leader.is_some()));
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
 }

@@ -63,7 +63,10 @@ fn starting_member_is_live_but_not_ready() {
     assert_eq!(get(http, "/livez"), (200, "ok\n".to_owned()));
     let (code, text) = get(http, "/readyz");
     assert!(code == 503 && text.contains("opening"), "{code} {text}");
-    assert_eq!(ask_report(client, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");
+    // The client address is bound after the HTTP address.
+    eventually("it refuses native clients", || {
+        ask_report(client, Span::secs(20)).unwrap_err().to_string() == "the member is still starting"
+    });
     eventually("it is ready", || get(http, "/readyz").0 == 200);
     ask_report(client, Span::secs(20)).unwrap();
     drop(member.0.stdin.take());

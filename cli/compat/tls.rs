@@ -174,5 +174,5 @@ fn a_member_with_tls_warns_that_its_other_ports_are_open() {
     let mut check = member.0.command(&["config", "check"]);
     let output = check.envs([("IOS_NODE_ETCD_CERTIFICATE", "a"), ("IOS_NODE_ETCD_KEY", "b")]).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(text.contains("TLS protects only the port"), "{text}");
+    assert!(text.contains("TLS protects only the `etcd` address"), "{text}");
 }
