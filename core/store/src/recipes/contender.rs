@@ -38,8 +38,9 @@ pub enum ContenderState {
     Released,
 }
 
-/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key. Before releasing, the caller should
-/// wait for the outcome of a pending write, which could otherwise create the key afterwards.
+/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key, unless the outcome of the write that
+/// creates it is still unknown. A deletion after that outcome could come so late that a retry with the same lease has
+/// already won with the key. As with etcd, the key then stays until a retry adopts it or the lease ends.
 #[derive(Clone, Debug)]
 pub struct Contender {
     waiter: Waiter,
@@ -79,11 +80,8 @@ impl Contender {
     }
 
     fn release(&mut self, context: &mut StepContext) {
-        if self.state != ContenderState::Lost && self.waiter.may_have_key() {
-            let mut transaction = Transaction::default();
-            if let Some(fence) = self.waiter.own_key() {
-                transaction = transaction.when(fence.compare());
-            }
+        if let Some(fence) = self.waiter.own_key().filter(|_| self.state != ContenderState::Lost) {
+            let transaction = Transaction::default().when(fence.compare());
             let payload = encode_list(&[transaction.then(Operation::delete(&self.key)).operation()]).into();
             // The waiter's requests have odd numbers.
             let (request, deadline) = (OperationId(0), context.now + RELEASE_TIMEOUT);

@@ -119,15 +119,6 @@ impl Call {
         self.inbox.borrow().received
     }
 
-    /// Protects `work` from cancellation. If the client cancels the call meanwhile, the call ends right after the work.
-    pub async fn shield<T>(&self, work: impl Future<Output = T>) -> T {
-        self.inbox.borrow_mut().is_shielded = true;
-        let result = work.await;
-        self.inbox.borrow_mut().is_shielded = false;
-        poll_fn(|_| if self.inbox.borrow().is_cancelled { Poll::Pending } else { Poll::Ready(()) }).await;
-        result
-    }
-
     // ---- Sending.
 
     /// Sends a message without backpressure. A stream uses [`Call::send`].

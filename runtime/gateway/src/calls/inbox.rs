@@ -97,9 +97,6 @@ pub(super) struct Inbox {
     pub unread: usize,
     /// The call is streaming in at least one direction.
     pub is_stream: bool,
-    /// The call must not end now, even if its client cancels it.
-    pub is_shielded: bool,
-    pub is_cancelled: bool,
     pub watches: BTreeSet<RequestId>,
 }
 

@@ -2,8 +2,8 @@
 //! events of its watches.
 //!
 //! Each input of a call goes into its [inbox] and makes the call *ready*. [`Calls::run`] polls the ready ones. A call
-//! that waits costs nothing, and dropping its future ends it at any point, unless it is [shielded](Call::shield). A
-//! service sees its call as a [`Call`], through which it talks to [its client](call) and to [the cluster](requests).
+//! that waits costs nothing, and dropping its future ends it at any point. A service sees its call as a [`Call`],
+//! through which it talks to [its client](call) and to [the cluster](requests).
 //!
 //! *Bounds.* [`Call::send`] waits under backpressure, and meanwhile the inbox grows. An inbox limits the bytes of its
 //! queued messages, and the [`crate::Gateway`] limits the memory of all calls together.
@@ -150,10 +150,8 @@ impl Calls {
         let context = &mut Context::from_waker(Waker::noop());
         while let Some(call) = self.next_ready() {
             let Some(task) = self.tasks.get_mut(&call) else { continue };
-            match task.future.as_mut().poll(context) {
-                Poll::Ready(result) => self.end(call, result),
-                Poll::Pending if task.inbox.borrow().is_cancelled => self.cancel(call),
-                Poll::Pending => {}
+            if let Poll::Ready(result) = task.future.as_mut().poll(context) {
+                self.end(call, result);
             }
         }
     }
@@ -202,14 +200,9 @@ impl Calls {
         }
     }
 
-    /// Cancels a call for its client. [Shielded](Call::shield) work completes first.
+    /// Cancels a call for its client.
     pub fn cancel(&mut self, call: CallId) {
-        let Some(task) = self.tasks.get(&call) else { return };
-        if task.inbox.borrow().is_shielded {
-            task.inbox.borrow_mut().is_cancelled = true;
-            return;
-        }
-        let task = self.tasks.remove(&call).expect("it was found");
+        let Some(task) = self.tasks.remove(&call) else { return };
         self.needing_leader -= usize::from(task.needs_leader);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
         // Dropping the future may submit requests, so the state must not be borrowed.

@@ -23,7 +23,7 @@ const RETRY_AFTER: Span = Span::millis(100);
 type RequestResult = Result<(Revision, Bytes), Error>;
 
 /// Drives a recipe that has one request at a time. Dropping it releases the recipe, so a call that fails or is
-/// cancelled leaves no key behind.
+/// cancelled while it waits leaves no key behind.
 pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,
     pub recipe: R,
@@ -55,14 +55,7 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
             while !self.outputs.is_empty() {
                 match self.outputs.remove(0) {
                     RecipeOutput::Submit { request, execution_mode, payload, .. } => {
-                        // Shield writes: if the call ended during a write, the write could create the key after the
-                        // cleanup has deleted it.
-                        let (call, execution) = (self.call, self.execute(request, execution_mode, payload));
-                        return if execution_mode == ExecutionMode::Write {
-                            call.shield(execution).await
-                        } else {
-                            execution.await
-                        };
+                        return self.execute(request, execution_mode, payload).await;
                     }
                     RecipeOutput::Watch { watch, payload, from } => {
                         self.watch = Some((watch, self.call.watch(payload, from, CREDIT)));

@@ -14,7 +14,6 @@ use crate::{
 };
 use iosdb_core::{Span, service::Access};
 use iosdb_store::{Operation, encode_list};
-use std::collections::BTreeSet;
 
 fn world() -> World {
     let mut world = World::new();
@@ -52,28 +51,21 @@ fn lock_is_granted_in_queue_order() {
 }
 
 #[test]
-fn lock_cancelled_during_its_write_leaves_no_key() {
-    for is_lost in [false, true] {
+fn cancelled_lock_does_not_release_its_retry() {
+    for times_out in [false, true] {
         let mut world = world();
         world.stalled = Some(Vec::new());
-        let mut call = world.open("/v3lockpb.Lock/Lock", &[]);
-        call.send(&lock(0xa));
-        call.close();
-        world.run();
-        call.sender.send_reset(h2::Reason::CANCEL);
-        world.run();
-        if is_lost {
-            // The write times out, and may still be executed. So a deletion follows it.
+        let mut cancelled = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
+        if times_out {
             world.wait(Span::secs(7));
-            world.wait(Span::secs(1));
-            let keys: BTreeSet<_> = world.stalled.iter().flatten().map(|(_, request)| request.key()).collect();
-            assert_eq!(keys.len(), 2);
         }
-        assert_eq!(world.member().status.revision.0, 1);
+        cancelled.sender.send_reset(h2::Reason::CANCEL);
+        world.run();
+        let mut retry = queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         world.release();
-        assert_eq!(world.member().status.revision.0, 3, "the key was written and deleted");
-        let all = RangeRequest { key: bytes("m/"), range_end: bytes("m0"), ..Default::default() };
-        assert_eq!(world.range(&all).unwrap().count, 0);
+        assert_eq!(retry.next::<LockResponse>(&mut world).unwrap().key, "m/a");
+        assert_eq!(world.member().status.revision.0, 2, "the key was written once, and not deleted");
+        queue(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
     }
 }
 
