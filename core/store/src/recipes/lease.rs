@@ -6,7 +6,7 @@
 //! grant that is executed after the client has abandoned it leaves a lease without keys, which expires.
 
 use super::requests::{Answer, Requests, StepContext, unexpected};
-use crate::{ExecutionError, List, Operation, codec::encode_list};
+use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
 use alloc::string::{String, ToString};
 use bytes::Bytes;
 use iosdb_core::{
@@ -43,6 +43,8 @@ enum LeaseStage {
 
 impl LeaseKeeper {
     pub fn new(ttl: Span, seed: u64) -> Self {
+        // The store does the same. Timeouts derive from the TTL, so with zero no grant would ever succeed.
+        let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let lease = random_lease_id(&mut rng);
         let requests = Requests::new(0);

@@ -655,3 +655,11 @@ fn a_claim_survives_an_outage_in_which_only_another_cluster_answers() {
         > b gets an answer
     "#]]);
 }
+
+#[test]
+fn zero_ttl_leaves_time_for_the_grant() {
+    let options = ClaimOptions { target: None, ttl: Span::ZERO, give_up: Time::NEVER };
+    let mut out = Vec::new();
+    Claim::new(options, 1).step(Time::ZERO, RecipeInput::Wake, &mut out);
+    assert!(matches!(out[..], [RecipeOutput::Submit { deadline, .. }] if deadline > Time::ZERO), "{out:?}");
+}
