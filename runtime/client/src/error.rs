@@ -18,7 +18,7 @@ pub enum StoreError {
     Invalid(String),
     /// A lock, a permit, leadership or a lease was not obtained. The text gives the reason.
     NotObtained(String),
-    /// This client is no longer the leader of the election.
+    /// This client is no longer the leader of the election. A value that it was proclaiming may have been written.
     Lost,
     /// The operating system denied the client a resource, such as a thread.
     Io(io::Error),
@@ -52,11 +52,10 @@ impl StoreError {
             | Self::Refused(_)
             | Self::Invalid(_)
             | Self::NotObtained(_)
-            | Self::Lost
             | Self::Io(_)
             | Self::ReplyLost(Brief::Refused) => Effect::NotDone,
             Self::ReplyLost(Brief::Done { .. }) => Effect::Done,
-            Self::Unknown(_) | Self::Stopped | Self::UnexpectedReply => Effect::Unknown,
+            Self::Unknown(_) | Self::Lost | Self::Stopped | Self::UnexpectedReply => Effect::Unknown,
         }
     }
 
@@ -71,7 +70,7 @@ impl fmt::Display for StoreError {
             Self::Refused(why) => write!(f, "not done: {why}"),
             Self::Invalid(why) => write!(f, "not done: {why}"),
             Self::NotObtained(why) => write!(f, "not obtained: {why}"),
-            Self::Lost => f.write_str("not done: the lock or the leadership is lost, and another client may have it"),
+            Self::Lost => f.write_str("the lock or the leadership is lost, and another client may have it"),
             Self::Io(error) => write!(f, "not done: {error}"),
             Self::Unknown(why) => write!(f, "outcome unknown: {why}"),
             Self::Stopped => f.write_str("outcome unknown: the client's background thread has failed"),
