@@ -1,7 +1,7 @@
 //! Tests the HTML page of `sim diagram` in a real browser: the page draws all of its data, and its event handlers are
 //! fast.
 //!
-//! Opened with `#selftest`, the page shows everything, counts the elements it draws, zooms, filters and searches, and
+//! Opened with `#selftest`, the page shows all events, counts the elements it draws, zooms, filters and searches, and
 //! writes the results into itself; the browser then prints the page.
 //!
 //! This file is a test of the package `sim`, because only that package links the simulator.

@@ -36,7 +36,7 @@ fn ios_etcdctl_curl_and_prometheus_share_the_client_port() {
     }
     curl("/keys/c", &["-X", "PUT", "-d", "by curl"]);
     assert_eq!(cluster.ios(&["get", "c"]), "by curl\n");
-    // This finds the member by the address that it advertises.
+    // With `--cluster`, etcdctl connects to the address that the member advertises.
     etcdctl(&["endpoint", "health", "--cluster"]);
     eventually("Prometheus has counted the keys", || prometheus.query("ios_keys").contains(r#","3"]"#));
 }

@@ -1,4 +1,4 @@
-//! The programs of `docs/etcd-clients.md`, with the client libraries that they name.
+//! Runs the example programs of `docs/etcd-clients.md` with the client libraries that they import.
 
 use crate::{
     etcd_python,
@@ -44,7 +44,7 @@ fn the_program_in_javascript_runs() {
     run("js", "hello from JavaScript", |_, program| interpret("node", "-e", program));
 }
 
-/// Where Debian has the libraries of Go.
+/// The directory in which Debian installs Go libraries.
 const GO_PATH: &str = "/usr/share/gocode";
 /// The import path of the Go client on the page, and its path in Debian's older version.
 const GO_PACKAGES: [&str; 2] = ["go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"];

@@ -22,7 +22,7 @@ use std::{
 pub struct Etcd {
     pub address: String,
     url: String,
-    /// The certificates for its clients, as options of `etcdctl` and of `ios import`.
+    /// The options that pass the client certificates to `etcdctl` and `ios import`.
     certificates: Vec<String>,
     _process: Process,
 }
@@ -32,7 +32,7 @@ impl Etcd {
         Self::serve(address, "http", directory, Vec::new())
     }
 
-    /// As [`Etcd::start`], with TLS. Clients need a certificate too.
+    /// Like [`Etcd::start`], but with TLS. Clients need a certificate too.
     fn start_with_tls(address: Ipv4Addr, directory: &Path) -> Self {
         write_certificates(directory, vec![address.to_string()]);
         let file = |name: &str| directory.join(name).display().to_string();
@@ -104,7 +104,7 @@ fn an_etcd_with_tls_is_imported() {
     assert!(ended.code == Some(0) && ended.answer.contains("the same 2 keys"), "{ended:?}");
 }
 
-/// Runs both mirror commands of the page: to Ios with a prefix, and to etcd.
+/// Runs both `make-mirror` commands of the documentation page: to Ios with a prefix, and to etcd.
 #[test]
 fn etcdctl_mirrors_in_both_directions() {
     let ios = cluster();
@@ -132,7 +132,8 @@ fn etcdctl_mirrors_in_both_directions() {
     }
 }
 
-/// A line of a page, run by a shell in the directory of a cluster, without any `IOS_` variable.
+/// A command that runs a line from the documentation in a shell, in the directory of a cluster, without any `IOS_`
+/// variable.
 fn shell(cluster: &Cluster, line: &str) -> Command {
     let mut shell = Command::new("sh");
     clean(&mut shell);
@@ -197,8 +198,8 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
-    // A second export must not ask to raise etcd by the whole revision again. After a restore, that would soon exceed
-    // 2^53.
+    // A second export must not ask to bump etcd's revision by the full revision of Ios again. After a restore, etcd's
+    // revision would then soon exceed 2^53.
     let again: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
     assert!(again["bump_revision"].as_u64().unwrap() < last / 100, "{again}");
 }

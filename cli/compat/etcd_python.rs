@@ -1,4 +1,4 @@
-//! The tests of Python's clients of etcd, against Ios.
+//! Runs the test suites of Python etcd clients against Ios.
 
 use crate::{
     fixture::{Cluster, clean},
@@ -39,7 +39,7 @@ const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o",
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     directory();
-    // This is one above the port that the test of loopback names uses.
+    // This port is one higher than the port of the test for loopback host names.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_as(1, |addresses| {
         let own = addresses[0];
@@ -53,7 +53,7 @@ fn the_tests_of_etcd3gw_pass() {
     check("etcd3gw", &["huge_payload", "watch_prefix"], pytest, &["--pyargs", "etcd3gw.tests"]);
 }
 
-/// This client speaks gRPC. Tests that watch or wait for many seconds are left out.
+/// aetcd uses gRPC. Tests that watch or wait for many seconds are left out.
 #[test]
 fn the_tests_of_aetcd_pass() {
     let directory = directory();

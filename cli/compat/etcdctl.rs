@@ -29,7 +29,7 @@ pub fn etcdctl_at(endpoints: &str, arguments: &[&str]) -> Command {
     command
 }
 
-/// Everything that a command prints.
+/// Runs a command with `input` on stdin, and returns its stdout and stderr.
 fn printed(mut command: Command, input: &str) -> String {
     let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
@@ -37,7 +37,7 @@ fn printed(mut command: Command, input: &str) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// Commands in their order, and what each prints.
+/// Commands in the order in which they run, each with a part of its expected output.
 const KEYS: [(&str, &str); 16] = [
     ("put a 1", "OK"),
     ("get a --print-value-only", "1\n"),
@@ -109,7 +109,7 @@ fn etcdctl_commands_work() {
 }
 
 #[test]
-fn etcdctl_keeps_leases() {
+fn etcdctl_lease_commands_work() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     let check = |arguments: &str, expected: &str| check(&cluster, arguments, expected);
@@ -230,7 +230,7 @@ fn clients_with_a_certificate_use_tls() {
     let _ = plain.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
     assert_eq!(ask(&mine, "get a --print-value-only"), "1\n");
-    // Commands of Ios use another port.
+    // The `ios` commands use another port, so they need no certificate.
     cluster.ios(&["health"]);
 }
 
@@ -250,7 +250,7 @@ fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let file = cluster.root.path().join("saved");
     assert_success(&ask(&["snapshot", "save", file.to_str().unwrap(), "--command-timeout=20s"]).output().unwrap());
     assert!(fs::read(file).unwrap().windows(4).any(|part| part == b"kept"));
-    // The watch of `etcdctl` requires a leader.
+    // `etcdctl watch` requires a leader, so this watch uses HTTP directly.
     let body = r#"{"create_request":{"key":"Yg=="}}{"create_request":{"key":"YQ==","start_revision":1}}"#;
     let mut socket = connect(cluster.etcd_address(left));
     write!(socket, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();

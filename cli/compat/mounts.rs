@@ -69,7 +69,7 @@ impl SmallDisk {
 }
 
 #[test]
-fn doctor_advice_heals_a_full_disk() {
+fn following_the_doctors_advice_fixes_a_full_disk() {
     // Declared first, so that it is dropped after the member that uses it.
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
@@ -123,7 +123,7 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     drop(cluster);
 }
 
-/// Starts the only member with its data in the directory `n0` of `through`.
+/// Starts the only member with its data in the subdirectory `n0` of the path `through`.
 fn start_through(cluster: &mut Cluster, through: &Path) {
     symlink(through.join("n0"), cluster.data(0)).unwrap();
     cluster.start_member(0);
@@ -140,7 +140,7 @@ fn with_data_below() -> (Cluster, PathBuf) {
 }
 
 #[test]
-fn data_directory_under_a_mount_is_gone() {
+fn member_notices_a_data_directory_hidden_by_a_mount() {
     for (covered, cause) in [(".", "nothing is at"), ("n0", "another directory is at")] {
         let (mut cluster, above) = with_data_below();
         start_through(&mut cluster, &above);
@@ -152,7 +152,7 @@ fn data_directory_under_a_mount_is_gone() {
 }
 
 #[test]
-fn data_directory_in_a_bind_mount_is_gone_after_the_unmount() {
+fn member_notices_that_its_data_directory_was_unmounted() {
     let (mut cluster, above) = with_data_below();
     let bound = cluster.root.path().join("bound");
     fs::create_dir(&bound).unwrap();
@@ -178,7 +178,7 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     unshare.arg(serve.get_program()).args(serve.get_args()).arg("--data").arg(cluster.data(0));
     let mut member = Process::start(unshare.stderr(File::create(cluster.root.path().join("n0.log")).unwrap()));
     eventually("the member waits", || cluster.log(0).contains("cannot be resolved yet"));
-    // Written in place, because the bind mount shows this very file.
+    // Written in place, because the bind mount would not show a replacement file.
     fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", own_address())).unwrap();
     eventually("the member leads", || cluster.status(0).is_some_and(|status| status.leader.is_some()));
     assert_eq!(member.stop(Signal::TERM).0, Some(0));

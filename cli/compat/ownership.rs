@@ -1,4 +1,4 @@
-//! Root leaves no files in the data directory of another user.
+//! Commands that run as root leave no root-owned files in another user's data directory.
 
 use crate::{
     fixture::{
@@ -63,7 +63,7 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
 }
 
 #[test]
-fn file_of_root_is_named_with_the_command_that_repairs_it() {
+fn error_names_a_root_owned_file_and_the_repair_command() {
     require_root();
     let (cluster, program) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];

@@ -1,4 +1,4 @@
-//! The metrics of a real member and the alert rules, as Prometheus reads them.
+//! Checks a real member's metrics and the alert rules with the tools of Prometheus.
 
 use crate::{
     fixture::{Cluster, Process, assert_success, http::get, own_address, pages::alert_of},
@@ -31,7 +31,7 @@ impl Prometheus {
         Self { address, _process: Process::start(&mut command) }
     }
 
-    /// The result as JSON, or an error while Prometheus starts.
+    /// Returns the query result as JSON, or an error text while Prometheus is still starting.
     pub fn query(&self, expression: &str) -> String {
         get(self.address, &format!("/api/v1/query?query={expression}")).1
     }
@@ -94,7 +94,7 @@ fn metrics_of_a_member() -> String {
 
 /// `cli/tests/program/conditions` shows that each condition sets its metric.
 #[test]
-fn each_alert_fires_with_its_condition_only() {
+fn each_alert_fires_only_while_its_condition_holds() {
     let page = metrics_of_a_member();
     for condition in iosdb_server::conditions::ALL {
         let metric = format!("ios_condition{{name=\"{}\"}} ", condition.name);

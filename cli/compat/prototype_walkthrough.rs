@@ -1,4 +1,4 @@
-//! The commands of `docs/prototype.md`: a shell runs them in order, and each prints the output on the page.
+//! The commands of `docs/prototype.md`: a shell runs them in order, and each must print the output that the page shows.
 
 use crate::{
     fixture::{IOS, clean, own_address},
@@ -33,7 +33,7 @@ fn prototype_page_transcript_matches() {
     let root = tempfile::tempdir().unwrap();
     let address = own_address().to_string();
     fs::write(root.path().join("workload.conf"), blocks("ini").concat()).unwrap();
-    // Like the built-in configuration, but on an address of this test.
+    // Like the built-in configuration, but with an address that only this test uses.
     let single = format!("[[member]]\nid = 0\npeer = \"{address}:8090\"\nclient = \"{address}:8080\"\n");
     fs::write(root.path().join("single.toml"), single).unwrap();
     let steps = steps();

@@ -48,7 +48,7 @@ fn cluster_survives_a_read_only_file_system_of_one_member() {
 fn starting_member_is_live_but_not_ready() {
     let cluster = Cluster::prepare(1, "");
     let (client, http) = (cluster.client_address(0), cluster.http_address(0));
-    // If `strace` is killed, the member runs on. It then stops at the end of its input.
+    // If `strace` is killed, the member keeps running. `--until-eof` makes it stop when its stdin is closed.
     let serve = cluster.command(&["serve", "--until-eof"]);
     let mut slow = tool("strace");
     clean(&mut slow);
@@ -73,7 +73,7 @@ fn starting_member_is_live_but_not_ready() {
     assert_eq!(member.end().0, Some(0));
 }
 
-/// Makes the syncs of a running member slow, by `strace`.
+/// Uses `strace` to slow down the syncs of a running member.
 struct SlowDisk(Child);
 
 impl SlowDisk {

@@ -9,7 +9,7 @@ use std::{fs, process::Command};
 const P256: &str = "ecparam -name prime256v1 -genkey";
 const P521: &str = "ecparam -name secp521r1 -genkey";
 
-/// One member, whose directory also has the certificates. `NAME.crt` belongs to `NAME.key`.
+/// One member, whose directory also has the certificates. The key of `NAME.crt` is `NAME.key`.
 struct Member(Cluster);
 
 impl Member {
@@ -122,7 +122,8 @@ fn a_self_signed_certificate_serves_both_sides_of_an_import() {
 #[test]
 fn invalid_certificates_are_refused() {
     let mut member = Member::prepare();
-    // Another authority with the name of the trusted one, and a certificate that is trusted but is not an authority.
+    // Two invalid issuers: an authority with the same name as the trusted one, and a certificate that is trusted but is
+    // not an authority.
     member.run(&format!("openssl {P256} >false.key; openssl req -x509 -key false.key -subj /CN=ca -out false.crt"));
     member.issue_version_1("forged", "false", 30);
     member.issue_version_1("by-a-client", "good", 30);

@@ -1,4 +1,4 @@
-//! Finds the programs that `cli/compat/install` installs, and fails with that command if one is missing.
+//! Finds the programs that `cli/compat/install` installs, and names that script in the error if a program is missing.
 
 use std::{
     env,

@@ -94,7 +94,8 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     if ip.is_unspecified() {
         return Err(format!("a member can listen on {ip}, but nobody can connect to it"));
     }
-    // etcd clients may be colocated with each member. A host name may resolve to loopback on this machine only.
+    // Loopback is allowed for `etcd`, because etcd clients may run beside each member. It is also allowed for a host
+    // name, which may resolve to loopback on this machine only.
     if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
         return Ok(());
     }
@@ -126,7 +127,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
         Err(AskError::NoAnswer(error)) => {
-            // The description of a wrong port names the configuration keys that such a port belongs under.
+            // A wrong-port error names the configuration keys under which the port that answered belongs.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

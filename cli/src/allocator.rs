@@ -1,9 +1,9 @@
 //! The memory allocator (mimalloc), set to keep free memory for ten seconds.
 //!
 //! Under load a member's log grows until a snapshot replaces most of it. The freed memory is needed again within
-//! seconds. By default mimalloc returns part of it to the system first, and the system then clears every page before it
-//! hands it out again. With 256 clients this took 5 % of the members' processor time. On virtual machines whose host
-//! provides memory on demand, a single page can take milliseconds, and no client gets an answer meanwhile.
+//! seconds. By default mimalloc returns part of it to the system in the meantime, and the system must clear each page
+//! before reuse. With 256 clients this took 5 % of the members' processor time. On virtual machines whose host provides
+//! memory on demand, getting a single page can take milliseconds, during which no client gets an answer.
 //!
 //! mimalloc checks the delay only during allocator calls. An idle member would therefore keep free memory forever, for
 //! example after a compaction, so a background thread triggers the purge.
@@ -31,7 +31,7 @@ pub fn keep_free_memory() {
 
 /// Returns memory of all threads to the system once it has been free for long enough. Never ends.
 pub fn return_free_memory() {
-    // SAFETY: any thread may call it, any number of times. Without it, a thread that has not allocated collects
+    // SAFETY: any thread may call it, any number of times. Without this call, a thread that has not allocated collects
     // nothing.
     unsafe { mi_thread_init() };
     loop {

@@ -129,8 +129,8 @@ fn named_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
     if is_json { Some(Format::Json) } else { output }
 }
 
-/// An error for the first variable whose name is almost that of an option's variable. Ignoring a misspelt
-/// `IOS_ENDPOINTS`, for example, would send the command to another cluster.
+/// Returns an error for the first environment variable that looks like a misspelling of a known one. Ignoring a
+/// misspelt `IOS_ENDPOINTS`, for example, would send the command to another cluster.
 fn misspelt_variable(variables: &[String], command: &clap::Command) -> Option<String> {
     let of = |command: &clap::Command| {
         let names = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str()?.strip_prefix(PREFIX));

@@ -69,8 +69,9 @@ fn local_endpoints() -> Vec<String> {
     }
 }
 
-/// The addresses at which members answer, or all if none does. Other programs use these ports too. They have to be left
-/// out: a client does not use a one-member cluster while it cannot tell to which cluster the other endpoints belong.
+/// Keeps the addresses at which a member answers, or all addresses if no member answers. Other programs use these ports
+/// too, and must be left out: a client refuses to use a one-member cluster until it knows which cluster the other
+/// endpoints belong to.
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
         |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT).is_ok();
@@ -83,7 +84,7 @@ fn members_among(listening: Vec<String>) -> Vec<String> {
     if members.is_empty() { listening } else { members }
 }
 
-/// Fails if none of the endpoints is a client port, because retries cannot help then.
+/// Fails if every endpoint is the wrong kind of port, because retries cannot help then.
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
     let invalid = |endpoint: &String| {
         let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT);
@@ -109,7 +110,7 @@ pub struct Connection {
     read: ReadMode,
     timeout: Span,
     endpoints: Vec<String>,
-    /// Whether an endpoint has answered, or the endpoints were already checked for being the wrong kind of port.
+    /// True once an endpoint has answered, or [`check_ports`] has passed.
     is_checked: bool,
 }
 
@@ -174,8 +175,8 @@ impl Connection {
                 && !std::mem::replace(&mut self.is_checked, true)
                 && let Err(error) = check_ports(&self.endpoints)
             {
-                // The client is replaced, so that the operation is not sent later when the interactive client
-                // continues.
+                // The client is replaced to discard the pending operation. Otherwise it would be sent later, when the
+                // interactive client continues.
                 self.client = Driver::new(&self.endpoints, self.options.clone().into())
                     .map_err(|error| CommandError::system("create a client", error))?;
                 self.is_checked = false;

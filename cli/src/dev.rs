@@ -53,9 +53,9 @@ struct DevCluster {
     base_port: u16,
     /// The configuration file without its members.
     settings: String,
-    /// The command line of this cluster without `--data`.
+    /// The command line that starts this cluster, without `--data`.
     command: String,
-    /// The ports of the members for clients of etcd.
+    /// The etcd port of each member.
     etcd_ports: Vec<u16>,
 }
 
@@ -110,8 +110,8 @@ impl DevCluster {
         };
     }
 
-    /// Fails if another process uses one of the ports. The error suggests free ports, unless the cluster already has
-    /// data, which fixes its ports.
+    /// Fails if another process uses one of the ports. The error suggests free ports, except with `--data`, because a
+    /// cluster with data cannot change its ports.
     fn check_ports(&self, has_data: bool) -> Result<(), CommandError> {
         let Some(taken) = self.ports(self.base_port).find(|port| !is_free(port)) else { return Ok(()) };
         let mut why = format!(
@@ -144,7 +144,8 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     let stop = signals::stop_flag()?;
     let root = match &dev.data {
         Some(data) => {
-            // Members that run as root refuse another user's directory. A new directory is fine, because root owns it.
+            // Members that run as root refuse another user's directory. A directory that does not exist yet is fine,
+            // because root will own it.
             if let Some(owner) = Owner::other_than_root(data).filter(|_| data.exists()) {
                 let error = DirectoryError::OtherOwner { path: data.clone(), owner };
                 let command = shell_commands::as_user(owner, &shell_commands::own_command());
@@ -266,7 +267,7 @@ impl DevMembers {
         &self.launched.members()[..self.restart_commands.len()]
     }
 
-    /// Stops all members and removes a temporary directory, unless its data may still be of use.
+    /// Stops all members and removes a temporary directory, unless a member crashed or is still running.
     fn end(&mut self, cluster: &DevCluster) {
         for id in self.launched.ids() {
             let has_failed = self.launched.get_mut(id).stop().is_some_and(|status| !status.success());
@@ -287,7 +288,8 @@ impl DevMembers {
         }
     }
 
-    /// Removes a temporary directory and returns true. The error explains why a temporary directory is kept.
+    /// Removes the directory if it is temporary, and returns whether it did. The error explains why a temporary
+    /// directory had to be kept.
     fn remove(&self) -> Result<bool, String> {
         if !self.temporary {
             return Ok(false);
@@ -352,7 +354,7 @@ fn etcd_endpoints(cluster: &DevCluster) -> String {
     cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
-/// Reports members that end, until `stop` is set or all have ended.
+/// Reports each member that exits, until `stop` is set or all members have exited.
 fn supervise(members: &mut DevMembers, stop: &AtomicBool) -> Result<Exit, CommandError> {
     let mut ready = false;
     while !stop.load(Ordering::Acquire) {

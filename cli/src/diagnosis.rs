@@ -22,14 +22,14 @@ use iosdb_core::{
 };
 use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
 
-/// A larger clock skew makes it hard to correlate the logs of several members.
+/// The largest clock skew without a warning. More skew makes it hard to correlate the logs of several members.
 const CLOCK_SKEW_MAX: Span = Span::secs(1);
 /// The name of the finding about a member that does not answer.
 pub const MEMBER_DOWN: &str = "member-down";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
-    /// The name of its section in `docs/runbook.md`, which is also the name of the alert.
+    /// The name of the finding's section in `docs/runbook.md`, which is also the name of its alert.
     pub name: &'static str,
     /// The member's position in the examined list. `None` for a problem of the whole cluster.
     pub member: Option<usize>,
@@ -49,11 +49,11 @@ type Diagnosis = (String, Advice);
 enum Check {
     /// A condition that the member detects locally, and its remedy.
     Local(&'static Condition, fn(&Subject<'_>) -> Advice),
-    /// The name of a finding that needs the reports of others too, and its check.
+    /// A finding that also depends on the reports of other members: its name, and the function that checks for it.
     CrossMember(&'static str, fn(&Subject<'_>) -> Option<Diagnosis>),
 }
 
-/// The member under examination, which has answered, together with the list of all members.
+/// The member being examined, together with the list of all members. Only members that have answered are examined.
 struct Subject<'a> {
     position: usize,
     member: &'a PolledMember,
@@ -168,7 +168,7 @@ impl Subject<'_> {
         answered.filter(|(index, _)| *index != self.position)
     }
 
-    /// The reports of the other members of its cluster.
+    /// The reports of the other members in this member's cluster.
     fn others(&self) -> impl Iterator<Item = &Report> {
         self.all_others().map(|(_, other)| other).filter(|other| other.status.cluster == self.status.cluster)
     }
@@ -178,34 +178,34 @@ impl Subject<'_> {
         unreachable_peers(self.status)
     }
 
-    /// Its configuration file, as a part of a sentence.
+    /// The member's configuration file, worded for use in a sentence.
     fn file(&self) -> String {
         let file = self.member.start.as_ref().map(|start| &start.launch.config).filter(|file| !file.is_empty());
         file.map_or_else(|| "its configuration".to_owned(), |file| quoted(file))
     }
 
-    /// Its data directory, as a part of a sentence.
+    /// The member's data directory, worded for use in a sentence.
     fn data(&self) -> String {
         let start = self.member.start.as_ref();
         start.map_or_else(|| "its data directory".to_owned(), |start| quoted(&start.launch.data))
     }
 
-    /// Compares one property of all reports. If another value is shared by more members than this member's value,
-    /// returns the report of one of those members.
+    /// Compares one property across all reports. If more members share some other value than share this member's value,
+    /// returns the report of one of them.
     fn outvoted_by<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
         let own = property(self.report);
         let own_votes = 1 + self.all_others().filter(|(_, other)| property(other) == own).count();
         let wins = |(index, other): &(usize, &Report)| {
             let theirs = property(other);
             let their_votes = self.all_others().filter(|(_, third)| property(third) == theirs).count();
-            // In a tie, the group of the first member in the list wins.
+            // In a tie, the value of the member that comes first in the list wins.
             theirs != own && (their_votes > own_votes || their_votes == own_votes && *index < self.position)
         };
         self.all_others().find(wins).map(|(_, other)| other)
     }
 }
 
-// ---- Present problems.
+// ---- Current problems.
 
 fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Diagnosis {
     if let Some(problem) = addresses::wrong_port(member, error) {
@@ -222,7 +222,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
             return (description, addresses::unreachable(member));
         }
         let mut next = restart(member);
-        // A process that hangs may never handle SIGTERM. A service manager follows it with SIGKILL by itself.
+        // A hung process might never handle SIGTERM, so the advice uses SIGKILL. A service manager escalates to SIGKILL
+        // automatically.
         for command in &mut next.commands {
             if let Some(rest) = command.strip_prefix("kill ") {
                 *command = format!("kill -9 {rest}");
@@ -255,10 +256,11 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
         next.text += " (if it runs, its name may stand for a loopback address on its machine too: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_here) {
-        // Its data directory cannot be seen from here.
+        // The member's data directory cannot be inspected from here, so it might be lost.
         next.text += &format!(" ({})", replace_inline(member, all));
     } else if let Some(started) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
-        // A service with `--init` formats an empty directory, which the others refuse if the member has served before.
+        // A service that runs with `--init` formats an empty directory. If the member has served before, the other
+        // members refuse that new directory.
         let (stop, data) = (&started.launch.stop, &started.launch.data);
         next.text +=
             &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and ask again)");
@@ -320,7 +322,7 @@ fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn behind(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // A partitioned member does not know the commit index of the others.
+    // The lag is computed here, because a partitioned member does not know the commit index of the others.
     let ahead = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
     let lag = ahead.saturating_sub(subject.status.applied.0);
     let description = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
@@ -329,8 +331,8 @@ fn behind(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // Members with a finding of their own are excluded: they do not answer, cannot write, have no vote, or belong to
-    // another cluster.
+    // Peers that get their own finding are not reported here: those that do not answer, cannot write, have no vote, or
+    // belong to another cluster.
     let is_gone = |other: &PolledMember| {
         other.answer.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
@@ -361,7 +363,7 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
-    // The clock of this machine takes part in the comparison.
+    // The median includes the clock of this machine, whose offset is 0.
     let mut all: Vec<i64> =
         subject.all.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
     all.push(0);

@@ -34,8 +34,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     })
 }
 
-/// All findings in order: a failed test commit, other current problems, then warnings. `lost` is the finding for a
-/// permanently lost quorum.
+/// All findings in order: a failed test commit, other current problems, then warnings. `lost` is the finding about a
+/// permanently lost quorum, if there is one.
 fn examine(members: &[PolledMember], commit: &Result<Span, String>, lost: Option<Finding>) -> Vec<Finding> {
     let no_commit_finding = |why: &String| Finding {
         name: match leader(members) {
@@ -55,7 +55,7 @@ fn examine(members: &[PolledMember], commit: &Result<Span, String>, lost: Option
         .to_owned(),
         commands: Vec::new(),
     };
-    // If the quorum is lost, findings about members with a lost disk are dropped, because no disk can be replaced then.
+    // Without a quorum no disk can be replaced, so the findings about members with a lost disk are dropped.
     let has_lost_disk =
         |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
     let is_covered = |finding: &Finding| lost.is_some() && finding.member.is_some_and(|at| has_lost_disk(&members[at]));
@@ -100,7 +100,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn present_problems_come_first() {
+    fn current_problems_come_first() {
         let members = [member(0, |report| report.host.durable = false), silent(1)];
         let commit = Err("nothing is committed: n0, the leader, does not answer".to_owned());
         let findings = examine(&members, &commit, None);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_cluster_gets_one_sentence() {
+    fn a_healthy_cluster_is_summarized_in_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
         let commit = Ok(Span::millis(1));
         let text = summary(&examine(&members, &commit, None), &members, &commit);

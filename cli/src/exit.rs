@@ -52,7 +52,7 @@ impl From<Exit> for ExitCode {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandError {
     pub exit: Exit,
-    /// Empty if nothing is to be printed, for example after a broken pipe.
+    /// Empty if nothing should be printed, for example after a broken pipe.
     pub message: String,
 }
 
@@ -73,7 +73,7 @@ impl CommandError {
             ServerError::Open { error: OpenError::Journal(_), .. } => Exit::Disk,
             ServerError::Open { error: OpenError::Diverged(_), .. } => Exit::Divergence,
             ServerError::Open { .. } => Exit::Usage,
-            // Not `Usage`: trying again may help, for example once a host name can be resolved.
+            // This is not `Exit::Usage`, because trying again can help, for example once a host name resolves.
             ServerError::Listen(_) | ServerError::System { .. } => Exit::Error,
         };
         Self::new(exit, error.to_string())
@@ -95,7 +95,7 @@ impl CommandError {
         Self::new(exit, fault.to_string())
     }
 
-    /// An operation that has not taken effect and never will.
+    /// The error for an operation that has not taken effect and never will.
     pub fn not_done(why: &WhyNotDone) -> Self {
         let is_unreachable = match why {
             WhyNotDone::Deadline { last: None } | WhyNotDone::OtherCluster(_) => true,
@@ -117,7 +117,7 @@ impl CommandError {
         }
     }
 
-    /// An operation that may have taken effect.
+    /// The error for an operation that might have taken effect.
     pub fn unknown(why: &WhyUnknown) -> Self {
         Self::new(
             Exit::Unknown,

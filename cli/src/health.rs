@@ -22,8 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between two checks of `--wait`. Each check makes two commits.
 const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The minimum timeout of a test commit and of the last check of `--wait`, so that a short deadline does not fail
-/// healthy members.
+/// The minimum timeout for a test commit, and for the last check of `--wait`. Without it, healthy members could fail a
+/// check just because little time was left.
 const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
 
 /// With `wait`, repeats the health check until it passes or times out, and prints the last result.
@@ -71,7 +71,7 @@ fn check_once(global: &Global) -> Result<(ClusterHealth, Vec<HealthLine>), Comma
     Ok((health, lines))
 }
 
-/// Whether no address is a client port, so that waiting cannot help.
+/// Whether every endpoint is the wrong kind of port, in which case waiting cannot help.
 fn has_only_wrong_ports(members: &[PolledMember]) -> bool {
     members.iter().all(PolledMember::has_wrong_port)
 }
@@ -159,8 +159,8 @@ fn pause(time: Duration) {
     let _ = timer.recv_timeout(time);
 }
 
-/// Opens and closes a session at the leader. This changes no data, but both are committed like any write, so a quorum
-/// stores them durably. Returns the duration of the first commit.
+/// Opens and closes a session at the leader. Neither step changes any data, but both are committed like writes, so a
+/// quorum must store them durably. Returns the duration of the first commit.
 fn commit(members: &[PolledMember], timeout: Span) -> Result<Span, String> {
     let found = leader(members).and_then(|leader| Some((leader, leader.status()?.cluster?)));
     let Some((leader, cluster)) = found else {

@@ -1,7 +1,7 @@
 //! `ios inspect` and `ios fsck`: show and check the data directory of a stopped member.
 //!
-//! Both open it with the same journal code as a member, so they detect the same corruption as crash recovery. They
-//! write nothing, so the file system may be read-only.
+//! Both commands open the directory with the same journal code as a member, so they detect the same corruption as crash
+//! recovery. They write nothing, so they also work on a read-only file system.
 
 use crate::{
     exit::{CommandError, Exit},
@@ -84,7 +84,7 @@ impl DataDirectory {
         let (mut identity_damage, mut identity) = (Vec::new(), None);
         for (id, bytes) in listed {
             let image = match id {
-                // `Journal::open` checks snapshots.
+                // Snapshots are not read here, because `Journal::open` checks them.
                 FileId::Snapshot(_) => Vec::new(),
                 _ => read_with_holes(&mut directory, id, bytes),
             };

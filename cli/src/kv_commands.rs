@@ -1,4 +1,4 @@
-//! The commands about keys, leases and revisions: each is a request to the store, and prints its answer.
+//! The commands for keys, leases and revisions. Each sends a request to the store, and prints the answer.
 
 pub mod arguments;
 mod dump;
@@ -64,7 +64,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
         },
         KvCommand::Delete(Delete { all: true, .. }) => lists::delete(&mut connection, global, b""),
         KvCommand::Delete(Delete { key, prefix, .. }) => match prefix.of(key.as_ref())? {
-            // A script whose variable is not set must not empty the store.
+            // An unset variable in a script must not wipe the whole store.
             Some(b"") => {
                 let why = "an empty prefix matches every key; to delete all keys: ios delete --all";
                 Err(CommandError::new(Exit::Usage, why))
@@ -136,7 +136,7 @@ fn put_with_ttl(
     }
     let result = run_single(connection, global, &put, value);
     if matches!(result, Err(CommandError { exit: Exit::NotDone, .. })) {
-        // If revoking fails, the lease expires anyway, and no key is attached to it.
+        // If revoking fails, no harm is done: the lease has no key, and it expires.
         let _ = leases::ask(connection, Operation::Revoke { lease: granted });
     }
     result
@@ -158,7 +158,7 @@ fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
     }
 }
 
-/// Reads a file, or standard input for `-`. Fails if it is larger than a value may be.
+/// Reads a file, or standard input for `-`. Fails if the content exceeds the size limit of a value.
 fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
     let limit = Limits::default().value;
     let mut value = Vec::new();
@@ -230,7 +230,7 @@ enum KeyResult<'a> {
     Deleted(bool),
     /// The sum after an increment.
     Number(i64),
-    /// The name of a new key.
+    /// The name of the key that a sequential put has created.
     Named(&'a [u8]),
     /// Success without a value.
     Done,
@@ -293,7 +293,7 @@ fn outcomes_of(reply: &[u8]) -> Result<Vec<OperationReply<'_>>, CommandError> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => Ok(outcomes),
         Ok(Reply::Refused(error)) => Err(CommandError::new(Exit::NotDone, format!("not done: {error}"))),
-        // The reply has no results, so only this notice can be printed. The exit code reports the outcome.
+        // A brief reply has no results, so only a notice is printed. The exit code reports the outcome.
         Ok(Reply::Brief(brief)) => {
             let exit = match brief {
                 Brief::Done { held: true } => Exit::Ok,
@@ -364,7 +364,7 @@ fn word(found: &KeyResult<'_>) -> String {
     }
 }
 
-/// The name of a command in JSON, and its key.
+/// The command's name as printed in JSON, and the key that the command applies to.
 fn subject(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
     let (name, key) = match command {
         KvCommand::Get { key, .. } => ("get", key.as_ref()),

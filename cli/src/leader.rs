@@ -1,6 +1,6 @@
 //! Admin commands that only the leader executes. The members are tried in turn until the leader is found.
 //!
-//! Only members of one cluster get the command, even if an endpoint belongs to another one.
+//! The command is sent to members of a single cluster, even if some endpoint belongs to a different cluster.
 
 use crate::{
     connection::endpoints,

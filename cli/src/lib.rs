@@ -2,7 +2,7 @@
 //!
 //! Answers go to stdout, notices and errors to stderr. The exit code reports the outcome to scripts ([`exit::Exit`]).
 //!
-//! It is a library only so that `ios-chaos` can share the public modules. Applications use `iosdb-client`.
+//! This crate is a library only so that `ios-chaos` can share the public modules. Applications use `iosdb-client`.
 
 mod address_checks;
 mod allocator;

@@ -125,7 +125,7 @@ impl Members {
     }
 }
 
-/// A line for each member that an edit names.
+/// One line of output for each member that `edit` names.
 pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String> {
     let named = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
@@ -158,7 +158,7 @@ struct Row<'a> {
     id: NodeId,
     disk: &'a RosterDisk,
     role: &'static str,
-    /// How many committed entries it lacks, if that is known.
+    /// How many committed entries the disk is missing, if that is known.
     lag: Option<u64>,
 }
 
@@ -177,7 +177,8 @@ fn list(global: &Global) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Voters and learners by id. `commit_indexes` are those that voters have reported.
+/// One row per voter and learner, sorted by id. `commit_indexes` holds the commit indexes that the voters have
+/// reported.
 fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
     let row = |id: &NodeId, disk, role, commit_index: Option<Index>| Row {
         id: *id,

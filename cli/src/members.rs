@@ -24,19 +24,20 @@ const REPORT_TIMEOUT: Span = Span::secs(2);
 
 /// A member, or an address at which one is expected.
 pub struct PolledMember {
-    /// Its address for clients, as `host:port`.
+    /// The member's client address, as `host:port`.
     pub endpoint: String,
     /// The id of the member that answered, or else the id that other members associate with this address.
     pub node: Option<NodeId>,
-    /// Its report, or why there is none.
+    /// The member's report, or the reason why there is none.
     pub answer: Result<Report, String>,
     /// Duration of the request.
     pub took: Span,
-    /// How far its clock is ahead of this machine's, in nanoseconds. The error is at most half of `took`.
+    /// How far the member's clock is ahead of this machine's, in nanoseconds. The measurement is off by at most half of
+    /// `took`.
     pub clock_offset_ns: i64,
     /// Whether a process accepted the connection, even if it did not answer as a member.
     pub is_connected: bool,
-    /// How it was started, if it or another member reports that.
+    /// How the member was started, if known from its own report or another member's.
     pub start: Option<StartInfo>,
 }
 
@@ -60,7 +61,8 @@ impl StartInfo {
         Self { launch: launch.clone(), is_here, is_blank }
     }
 
-    /// The command that starts it from this shell. Root must not run a member in the directory of another user.
+    /// The command that starts the member from this shell. For root, the command switches to the owner of the data
+    /// directory, because root must not run a member in another user's directory.
     pub fn command(&self) -> String {
         let Launch { start, data, .. } = &self.launch;
         let owner = (self.is_here && !is_service(start)).then(|| Owner::other_than_root(Path::new(data))).flatten();
@@ -83,7 +85,7 @@ pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     // Drop unresponsive addresses of members that answered at another address.
     let responders: BTreeSet<NodeId> = statuses(&members).map(|status| status.node).collect();
     members.retain(|member| member.answer.is_ok() || member.node.is_none_or(|node| !responders.contains(&node)));
-    // After a change of the configuration, a file may still list the addresses of removed members.
+    // After a membership change, the configuration file might still list the addresses of removed members.
     if leader(&members).and_then(PolledMember::status).is_some_and(|status| status.view.epoch() > Epoch::ZERO) {
         members.retain(|member| member.node.is_some());
     }
@@ -114,8 +116,8 @@ pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &St
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
 
-/// The addresses that have not been tried yet, for members that have not answered. Some come from the configurations of
-/// other members, some from the members themselves, which send their address when they connect to each other.
+/// Untried addresses of the members that have not answered. Some come from the configurations of other members. The
+/// rest come from the silent members themselves, because a member sends its address when it connects to a peer.
 fn unasked_addresses(members: &[PolledMember]) -> Vec<String> {
     let responders: BTreeSet<NodeId> = statuses(members).map(|status| status.node).collect();
     let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
@@ -160,7 +162,7 @@ impl PolledMember {
         self.answer.as_ref().is_err_and(|error| error.starts_with(WRONG_PORT))
     }
 
-    /// A newer report of this member.
+    /// Asks this member for a fresh report.
     pub fn ask_again(&self, global: &Global) -> Self {
         Self::ask(self.endpoint.clone(), global.timeout.min(REPORT_TIMEOUT))
     }
@@ -175,7 +177,7 @@ impl PolledMember {
         self.answer.as_ref().ok().map(|report| &report.status)
     }
 
-    /// Its name, such as `n0`, or `?`.
+    /// The member's name, such as `n0`, or `?` if its id is unknown.
     pub fn name(&self) -> String {
         self.node.map_or_else(|| "?".to_owned(), |node| node.to_string())
     }

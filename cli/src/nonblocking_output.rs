@@ -2,7 +2,7 @@
 //!
 //! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not wait for it.
 //! So other threads only append to a buffer of at most [`BUFFER_MAX`] bytes, and one thread for each stream writes it
-//! out. Lines that do not fit are dropped, and the log names their number once there is room again.
+//! out. Lines that do not fit are dropped, and the log reports how many once there is room again.
 
 use std::{
     io::{self, ErrorKind, Write},
@@ -112,7 +112,8 @@ impl Stream {
     }
 }
 
-/// Writes all bytes. Gives up on any lasting error, such as a closed pipe or a full disk: it cannot be reported.
+/// Writes all bytes. Gives up silently on a lasting error, such as a closed pipe or a full disk, because there is
+/// nowhere to report it.
 fn write_to(mut to: impl Write, mut bytes: &[u8]) {
     while !bytes.is_empty() {
         match to.write(bytes) {

@@ -48,8 +48,8 @@ pub struct Global {
 }
 
 impl Global {
-    /// The environment variables that select the cluster for a user's command. An option may have overridden the
-    /// cluster that the environment names, and an `ios` inside the command must use the same cluster as this process.
+    /// The environment variables that tell a user's command which cluster to use. An option can override the cluster
+    /// named in the environment, and an `ios` call inside the command must then use the same cluster as this process.
     /// An empty variable counts as unset.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
@@ -66,7 +66,7 @@ pub fn variables() -> Vec<String> {
     set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(PREFIX)).collect()
 }
 
-/// Treats an empty environment variable as unset: scripts often pass on variables that may be missing.
+/// Treats an empty environment variable as unset: a script that passes on an unset variable often makes it empty.
 pub fn without_empty_variable(argument: Arg) -> Arg {
     let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
     if argument.get_env().is_some_and(is_empty) { argument.env(None) } else { argument }

@@ -55,7 +55,8 @@ fn escaped_if<'b>(is_terminal: &OnceLock<bool>, bytes: &'b [u8], kept: &[char]) 
     if is_terminal.get() == Some(&true) { escaped(bytes, kept).into_bytes().into() } else { bytes.into() }
 }
 
-/// A key or a value as one part of a line. On a terminal its line ends are escaped too, so it cannot forge a line.
+/// Formats a key or a value as a field of a line. On a terminal, line breaks are escaped too, so that the data cannot
+/// fake a line of output.
 pub fn field(bytes: &[u8]) -> Cow<'_, [u8]> {
     escaped_if(&STDOUT_IS_TERMINAL, bytes, &[])
 }

@@ -47,7 +47,7 @@ struct Phase {
     quorums: usize,
     /// Sizes of the smallest and the largest minimal quorum.
     sizes: (usize, usize),
-    /// Number of failures that the system survives in the worst case and in the best case.
+    /// The number of member failures that still leave a quorum, in the worst case and in the best case.
     survives: (usize, usize),
 }
 

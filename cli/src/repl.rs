@@ -30,7 +30,7 @@ use std::{
 
 const PROMPT: &str = "Enter command: ";
 const HISTORY: &str = ".ios_history";
-/// Longest line in a pipe, in bytes. This is more than a request can hold.
+/// The maximum length of a piped line, in bytes. This is more than a request can hold.
 const LINE_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
@@ -52,9 +52,9 @@ struct Interpreter<'a> {
 }
 
 enum LineOutcome {
-    /// Answered, or an empty line.
+    /// The line was answered, or was empty.
     Done,
-    /// Failed; the reason is printed.
+    /// The line failed, and the reason has been printed.
     Failed(Exit),
     /// `exit`, or the end of the input.
     End,

@@ -28,8 +28,8 @@ use std::{
     time::Duration,
 };
 
-/// The timeout of a graceful shutdown, in which the member transfers its leadership and finishes open requests. It
-/// takes longer only if the disk hangs. Many service managers kill a process after 30 s.
+/// The timeout of a graceful shutdown, in which the member transfers its leadership and finishes open requests. A
+/// shutdown exceeds this only if the disk hangs. Many service managers kill a process after 30 s.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
@@ -62,7 +62,8 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let listen = Listen { peer, client, http, etcd, metrics };
     file.listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
     exit_on_panic();
-    // Handlers are installed before the start, which may be slow: PID 1 of a container ignores unhandled signals.
+    // Signal handlers are installed before the start, which can be slow. Without them, a member that is PID 1 of a
+    // container would ignore signals until it has started.
     let stopper = Arc::new(OnceLock::new());
     stop_on_signals(stopper.clone())?;
     if serve.until_eof {

@@ -1,7 +1,7 @@
 //! The shell commands that start and stop a member.
 //!
-//! `ios dev` prints them. Each member also sends its own to the others, so that `ios doctor` can print the command that
-//! restarts a member that is down.
+//! `ios dev` prints them. Each member also sends its own commands to the other members, so that `ios doctor` can print
+//! how to restart a member that is down.
 
 use crate::{
     config::{self, Listen},
@@ -59,7 +59,7 @@ impl ServeCommand<'_> {
         format!("{} init --id {}{config} --data {}", quoted(&program()), self.id.0, path(self.data))
     }
 
-    /// The description of this process that is sent to other members. `client` is its address for clients.
+    /// The description of this process that is sent to other members. `client` is the member's client address.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
@@ -84,9 +84,9 @@ impl ServeCommand<'_> {
     }
 }
 
-/// The systemd service that runs this member, from the text of `/proc/self/cgroup`, and the command that controls it. A
-/// terminal or a CI runner may be a service too. So unless this is the service's main process, only a service named
-/// after Ios counts.
+/// Finds the systemd service that runs this member in the text of `/proc/self/cgroup`. Returns the `systemctl` command
+/// and the unit's name. A terminal or a CI runner can be a service too, so a service counts only if this is its main
+/// process or if its name contains the word `ios`.
 fn service(groups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
     let (above, unit) =
         groups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;

@@ -21,7 +21,8 @@ use std::{
 
 /// The signals that ask a program to stop.
 pub const STOP: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
-/// The signals that ask a service to reload its settings or to reopen its log. Unhandled, they kill it.
+/// The signals that ask a service to reload its settings or to reopen its log. Without a handler, they kill the
+/// process.
 pub const RELOAD: [i32; 3] = [SIGHUP, SIGUSR1, SIGUSR2];
 /// The signals that a wrapper such as `ios lock` passes on to its command.
 pub const FORWARDED: [i32; 9] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGWINCH];
@@ -46,8 +47,8 @@ pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Res
     thread::Builder::new().name("signals".to_owned()).spawn(run).map(drop).map_err(to_error)
 }
 
-/// Whether a signal is meant to stop this program. SIGHUP counts only if the process had a terminal. Otherwise it comes
-/// from a reload of the service, which a standby has to survive.
+/// Whether a signal is meant to stop this program. SIGHUP counts only if the process had a terminal. Otherwise SIGHUP
+/// means a service reload, which a process that waits for a lock has to survive.
 pub fn is_stop(signal: i32) -> bool {
     STOP.contains(&signal) || matches!(signal, SIGALRM | SIGABRT) || (signal == SIGHUP && *HAS_TERMINAL)
 }
@@ -65,7 +66,8 @@ pub fn exit_by(signal: i32) -> ! {
     process::exit(128 + signal)
 }
 
-/// Exits on a stop signal, for commands that need no cleanup. PID 1 of a container never receives unhandled signals.
+/// Exits on a stop signal, for commands that need no cleanup. Only PID 1 of a container needs this handler, because it
+/// never receives unhandled signals.
 pub fn exit_on_stop() -> Result<(), CommandError> {
     if process::id() == 1 { handle(&STOP, |signal| exit_by(signal)) } else { Ok(()) }
 }
@@ -78,7 +80,8 @@ pub fn stop_service_with(stop: fn(i32)) -> Result<(), CommandError> {
     })
 }
 
-/// Lets a write beyond `ulimit -f` fail with an error. Unhandled, SIGXFSZ kills the process before it can clean up.
+/// Lets a write beyond `ulimit -f` fail with an error. Without a handler, SIGXFSZ kills the process before it can clean
+/// up.
 pub fn survive_file_size_limit() -> Result<(), CommandError> {
     handle(&[SIGXFSZ], drop)
 }

@@ -1,4 +1,4 @@
-//! `ios status`: a table of all members, and the first problem of each below it.
+//! `ios status`: a table of all members, followed by the first problem of each member.
 
 use crate::{
     diagnosis::{Finding, diagnose},

@@ -1,4 +1,5 @@
-//! Temporary directories that did not exist before, so that removing one at the end deletes no other data.
+//! Creates temporary directories. An existing directory is never reused, so removing one at the end deletes no other
+//! data.
 
 use crate::exit::CommandError;
 use std::{

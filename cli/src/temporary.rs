@@ -11,11 +11,12 @@ use std::{
 /// The paths of all [`Temporary`] values. `None` until the signal handlers are installed.
 static PATHS: Mutex<Option<Vec<PathBuf>>> = Mutex::new(None);
 
-/// A path that is removed on drop or on a signal. Only for commands that do not handle signals themselves.
+/// A path that is removed on drop or on a signal. Use it only in commands that do not handle signals themselves.
 pub struct Temporary(PathBuf);
 
 impl Temporary {
-    /// `make` creates the path, and must fail if it exists. Signal handling is delayed until `make` has returned.
+    /// Creates `path` by calling `make`, which must fail if the path exists. Signals are not handled until `make` has
+    /// returned.
     pub fn create<T>(path: PathBuf, make: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<(Self, T)> {
         let mut paths = paths();
         if paths.is_none() {
@@ -63,7 +64,7 @@ pub fn survive_reloads() -> Result<(), CommandError> {
 }
 
 fn remove_and_exit(signal: i32) -> ! {
-    // The lock stays held, so nothing new is created.
+    // The mutex stays locked until the exit, so no new temporary path can be created.
     let paths = paths();
     paths.iter().flatten().for_each(|path| remove(path));
     signals::exit_by(signal)

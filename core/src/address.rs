@@ -5,7 +5,7 @@ use core::net::{Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 /// The addresses of one member, each as `host:port`, or `None` if it is not known. They are hints for drivers and
-/// clients: safety does not depend on them, because every connection begins with a check of the other end.
+/// clients: safety does not depend on them, because every connection begins with a check of the other end's identity.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Addresses {
     /// The address for other members.

@@ -9,10 +9,11 @@
 //!   [`crate::journal::RestoreFormatter`]. A cluster exists only when all of its initial members have connected, so
 //!   either all of them have the same state, or there is no cluster.
 //! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
-//!   execute the same start, even after a crash. Several leaders may each propose a start. The first in the log counts,
-//!   and the others do nothing.
-//! - *No request before the start.* A leader opens its window only after it has executed a start, and no member serves
-//!   reads or watches until it has executed one. So no client sees a revision or id of the old cluster as current.
+//!   execute the same start, even after a crash. Several leaders might each propose a start. The first in the log
+//!   counts, and the others do nothing.
+//! - *No request before the start.* A leader proposes client requests only after it has executed a start, and no member
+//!   serves reads or watches until it has executed one. So no client sees a revision or id of the old cluster as
+//!   current.
 //! - *No number is issued twice.* Two restores share no state, but time passes between them. Each restored cluster
 //!   starts its numbers at the count of microseconds since 1970, and on average issues fewer than one number per
 //!   microsecond. This relies on the clock of the first leader.

@@ -70,7 +70,8 @@ pub enum Command<P = Bytes> {
         session: SessionId,
         /// The number of the request within the session.
         sequence: Sequence,
-        /// The client has received all replies up to this sequence number, or does not need them: they may be dropped.
+        /// The client has received all replies up to this sequence number, or does not need them, so the cluster may
+        /// drop them.
         acked: Sequence,
         /// The request, as the service encodes it.
         payload: P,
@@ -153,7 +154,7 @@ impl<P> Command<P> {
 }
 
 impl Batch {
-    /// The empty batch. It fills an index for which nothing can have been chosen.
+    /// The empty batch. It fills an index at which no other batch can have been chosen.
     pub fn noop() -> Self {
         Self::from_checked(Bytes::from_static(&[NOOP]))
     }
@@ -330,7 +331,7 @@ pub struct BatchBuilder {
     /// The encoded batch so far. Its head is filled in at the end.
     bytes: Vec<u8>,
     count: u32,
-    /// The position of the last caller in `bytes`.
+    /// The position in `bytes` of the most recently written caller.
     caller: Range<usize>,
 }
 

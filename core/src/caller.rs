@@ -1,8 +1,9 @@
 //! The caller of a request: user, network address and program.
 //!
-//! The member that holds the connection sets user and address, so a client cannot forge them. The name of the program
-//! is only a claim of the client. A [`Caller`] is made once for each connection, and shared by its requests. It holds
-//! the same bytes as a [batch](crate::batch) does, so a member that applies a write borrows them as a [`CallerRef`]:
+//! The member that holds the connection sets user and address, so a client cannot forge them. The client reports the
+//! program name itself, and nothing verifies it. A [`Caller`] is made once for each connection, and shared by its
+//! requests. It has the same encoding as in a [batch](crate::batch), so a member that applies a write borrows the
+//! batch's bytes as a [`CallerRef`]:
 //!
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
@@ -45,7 +46,7 @@ impl Caller {
     /// The longest name of a program, in bytes.
     pub const PROGRAM_MAX: usize = 64;
 
-    /// A caller of which only the address is known.
+    /// A caller with an address, but no user or program.
     pub fn at(address: SocketAddr) -> Self {
         let mut bytes = match address.ip().to_canonical() {
             IpAddr::V4(ip) => ip.octets().to_vec(),
@@ -114,8 +115,8 @@ impl<'a> CallerRef<'a> {
         Caller((!self.is_anonymous()).then(|| self.0.into()))
     }
 
-    /// Wraps the encoded caller in a batch. All methods tolerate arbitrary bytes, so decoding a batch need not validate
-    /// its callers.
+    /// Wraps the bytes of a caller that were read from a batch. All methods tolerate arbitrary bytes, so decoding a
+    /// batch need not validate its callers.
     #[inline]
     pub(crate) fn from_bytes(bytes: &'a [u8]) -> Self {
         Self(bytes)

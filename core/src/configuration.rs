@@ -27,13 +27,13 @@ pub struct ConfigurationDraft {
     pub quorum: QuorumSpec,
     /// How many indexes may be in progress: index i is proposed only when every index up to i - `window` is committed.
     pub window: u64,
-    /// Guarantees that no index ever carries two different client batches. A new leader then proposes a window of
-    /// no-ops first.
+    /// Guarantees that no index ever carries two different client batches. With this setting, a new leader first fills
+    /// one window of indexes with no-ops.
     pub index_exclusivity: bool,
     /// Makes commits implicit: an `Accept` of index i also states that everything up to i - `window` is committed, and
     /// carries no commit index.
     pub implicit_commit: bool,
-    /// Leader leases: the leader answers reads alone for a bounded time, and relies on clocks.
+    /// Leader leases: for a bounded time, the leader answers reads without asking a quorum. This relies on clocks.
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
     pub session_ttl: Span,
@@ -66,8 +66,9 @@ impl Lease {
         (shortest..=longest).contains(&self.duration) && self.clock_error_ppm <= Self::CLOCK_ERROR_PPM_MAX
     }
 
-    /// How long a leader may rely on the lease by its own clock, from when it sent the heartbeat. Even if the leader's
-    /// clock is slow and the member's clock fast by the configured error, the lease does not end earlier at the member.
+    /// How long a leader may rely on the lease by its own clock, counted from when it sent the heartbeat. The lease
+    /// lasts at least that long at the granting member, even if the leader's clock is slow and the member's clock fast
+    /// by the configured error.
     pub fn relied_on(&self) -> Span {
         let (million, error) = (1_000_000, u128::from(self.clock_error_ppm));
         let relied_on = u128::from(self.duration.0) * (million - error) / (million + error);

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 /// The configurations that a prefix of the log determines: the one that governs its last index, and the next one if the
 /// change that introduces it lies within the prefix.
 ///
-/// The end of epoch e is set by the first change to epoch e + 1 that is committed in e. If that change is at index i,
+/// Epoch e is ended by the first change to epoch e + 1 among the committed entries of e. If that change is at index i,
 /// and the window is W, then e governs everything up to i + W - 1. Other changes have no effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigurationHistory {
@@ -29,7 +29,8 @@ pub struct EpochConfiguration {
     /// The [level] of the cluster.
     pub level: u32,
     pub configuration: Configuration,
-    /// The disk that votes for each member, in member order. Empty while the initial disks still vote.
+    /// The disk that votes for each member, in member order. Empty while the cluster's initial disks are still the
+    /// voters.
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in member order. Empty until a change names them.
     pub addresses: Vec<Addresses>,
@@ -92,7 +93,7 @@ impl ConfigurationHistory {
         }
     }
 
-    /// The configuration of the epoch that begins right after `last`, the last index of the prefix, if one does.
+    /// If a new epoch begins right after `last`, returns its configuration. `last` is the prefix's last index.
     #[inline]
     pub fn beginning_after(&self, last: Index) -> Option<&Configuration> {
         self.next.as_ref().filter(|next| next.first == last.next()).map(|next| &next.configuration)
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn other_members_need_disks_and_addresses_and_keep_them_through_later_changes() {
+    fn a_membership_change_needs_disks_and_addresses_and_later_changes_keep_them() {
         let mut history = history(&[], 4);
         let draft = ConfigurationDraft { members: vec![NodeId(3), NodeId(5)], window: 4, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(3), DiskNonce(5)], vec![Addresses::default(); 2]);

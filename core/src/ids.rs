@@ -60,7 +60,7 @@ impl NodeSet {
         NodeSet(self.0 & !Self::only(node).0)
     }
 
-    /// Adds `node`. Returns whether it was missing.
+    /// Adds `node`. Returns true if it was not in the set before.
     pub fn insert(&mut self, node: NodeId) -> bool {
         let before = self.0;
         *self = self.with(node);
@@ -264,7 +264,7 @@ impl ConnectionId {
 /// The id of a session: the position in the log at which it was registered.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// The index of the batch that registered it. In a restored cluster, this index is shifted so that it starts at the
+    /// The index of the batch that registered it. In a restored cluster, these indexes are offset to count from the
     /// cluster's first revision.
     pub index: Index,
     /// The position within that batch.

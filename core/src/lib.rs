@@ -18,8 +18,8 @@
 //! ```
 //! To write a driver, read [`RamCluster::feed`] and [`RamCluster::finish_turn`].
 //!
-//! Not here, on purpose: threads, sockets, files, clocks and randomness of the operating system (`no_std` and the ban
-//! on `unsafe` keep them out), and any knowledge of the replicated data. That is the business of a
+//! This crate deliberately uses no threads, sockets, files, clocks or randomness of the operating system (`no_std` and
+//! the ban on `unsafe` keep them out), and knows nothing about the replicated data. That data belongs to a
 //! [`service::Service`].
 #![no_std]
 #![forbid(unsafe_code)]

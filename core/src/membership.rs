@@ -3,7 +3,7 @@
 //! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of a member, apply an
 //! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So only one of two concurrent changes
 //! succeeds, and a repeated edit is a no-op. `ios member`, `ios cluster`, the member calls of etcd and the simulator
-//! all edit with this module.
+//! all make their changes through this module.
 
 use crate::{
     configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
@@ -48,7 +48,7 @@ pub struct Roster {
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,
-    /// The disks that are connected to the node and wait to be promoted, by the id that they have joined with.
+    /// The disks that are connected to the node and wait to be promoted, keyed by the id they joined with.
     pub learners: BTreeMap<NodeId, RosterDisk>,
     /// The cluster's bootstrap information; `genesis` is its first configuration. A new disk needs both to join.
     pub bootstrapped: Option<BootstrapInfo>,
@@ -103,7 +103,7 @@ pub struct Edit {
     /// The learners with these ids replace the members with the same ids as voters.
     pub replace: NodeSet,
     pub remove: NodeSet,
-    /// New addresses of members. Those that are left out stay the same.
+    /// New addresses of members. Addresses that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
     /// Raises the cluster to at least this [level](crate::level).
@@ -115,7 +115,7 @@ pub struct Edit {
 pub enum EditError {
     /// The cluster waits for its initial members.
     NotBootstrapped,
-    /// A member to move or to replace does not exist.
+    /// The edit moves or replaces a member that does not exist.
     NoMember(NodeId),
     /// No learner with this id is connected.
     NotJoined(NodeId),
@@ -157,14 +157,14 @@ impl core::error::Error for EditError {}
 /// The state of a change, as a roster shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeProgress {
-    /// The change may still take effect.
+    /// The change might still take effect.
     Pending,
     /// The change is in force. If it names the disks, the first entry of its epoch is committed too, so that the disks
     /// of removed members may be destroyed.
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
-    /// Later changes hide whether this change took effect.
+    /// Later changes have been made, so the roster no longer shows whether this change took effect.
     Unknown,
 }
 
@@ -182,7 +182,8 @@ impl Roster {
         if change == before {
             return Ok(None);
         }
-        // Addresses in the log override those in the members' files, so a change names them only if they differ.
+        // Addresses in the log override those in the members' configuration files. So a change lists addresses only if
+        // the edit alters them or the members.
         if (&change.draft.members, &change.addresses) == (&before.draft.members, &before.addresses) {
             change.addresses.clear();
             if change.disks == before.disks {
@@ -233,7 +234,7 @@ impl Roster {
         for id in edit.replace.iter() {
             let old = voters.get_mut(&id).ok_or(EditError::NoMember(id))?;
             let new = learner(id)?;
-            // Members may reach each other through proxies, so only a different client address shows that the disk is
+            // Members might reach each other through proxies, so only a different client address shows that the disk is
             // on another machine.
             let has_moved = new.addresses.client.is_some() && new.addresses.client != old.addresses.client;
             let addresses = if has_moved { new.addresses.or(&old.addresses) } else { old.addresses.clone() };
@@ -247,7 +248,7 @@ impl Roster {
             let disk = voters.get_mut(id).ok_or(EditError::NoMember(*id))?;
             disk.addresses = moved.or(&disk.addresses);
         }
-        // Addresses for etcd clients are not compared: they may be local addresses, which are the same on every
+        // Addresses for etcd clients are not compared: they might be local addresses, which are the same on every
         // machine.
         let own =
             |disk: &RosterDisk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();

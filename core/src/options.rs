@@ -30,15 +30,15 @@ pub struct Options {
     /// Interval between a leader's heartbeats.
     pub heartbeat: Span,
     /// How long a follower waits for a silent leader before it starts an election. A random delay of up to the same
-    /// length is added. If the link to the leader broke, it waits only for a quarter of this timeout or two heartbeats,
-    /// whichever is longer.
+    /// length is added. If the link to the leader broke, the follower waits only for a quarter of this timeout or two
+    /// heartbeats, whichever is longer.
     pub election_timeout: Span,
     /// Maximum number of requests in one batch.
     pub max_batch: usize,
     /// Maximum payload bytes in one batch. A single larger request gets a batch of its own.
     pub max_batch_bytes: usize,
-    /// The minimum time for which a leader holds a batch open for more requests. With zero, the adaptive batching delay
-    /// decides alone: it waits only for clients that were recently active, and for at most a millisecond.
+    /// The minimum time for which a leader holds a batch open for more requests. With zero, only the adaptive batching
+    /// delay applies: the leader waits only for clients that were recently active, and for at most a millisecond.
     pub batch_interval: Span,
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     pub explicit_commit: bool,
@@ -57,16 +57,16 @@ pub struct Options {
     /// off.
     pub slow_request: Span,
     /// Maximum number of reads that wait to be confirmed or for the log to be applied. The limit applies to leader
-    /// reads and quorum reads separately. It also limits the total number of reads of both kinds that then wait to be
-    /// answered.
+    /// reads and quorum reads separately. It also limits the total number of reads, of both kinds, that are past that
+    /// stage and wait for their answer.
     pub reads_max: usize,
     /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
     /// A snapshot is also taken when the log has grown by this many bytes since the last one, and by at least the size
     /// of that snapshot. So the data that a restart reads, and the size of the log in memory and on disk, are
     /// proportional to the size of the state, and snapshots never write more bytes than the log itself. A snapshot also
-    /// follows a compaction that discards this many bytes of history, and at least half as many as remain in the state.
-    /// Zero turns both rules off.
+    /// follows a compaction that discards at least this many bytes of history, if that is also at least half the size
+    /// of the remaining state. Zero turns both rules off.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half of that a snapshot is taken regardless of the interval. At the
     /// limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all
@@ -74,7 +74,7 @@ pub struct Options {
     /// sent, and the transfer starts again.
     pub length: u64,
     /// Maximum bytes of batches in the log, enforced in the same way as `length`. Memory, disk space and the duration
-    /// of a restart grow with it.
+    /// of a restart grow with this limit.
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
@@ -84,7 +84,7 @@ pub struct Options {
     /// The layout of the journal's files.
     pub journal: JournalOptions,
     /// The addresses of the members, this one included. Once a change of the configuration names addresses, those take
-    /// precedence. This node only passes them on.
+    /// precedence. The node itself only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// How this node was started, if the driver provides it. Other members receive this information, and show it to
     /// operators.
@@ -98,7 +98,8 @@ pub enum Thrifty {
     Off,
     /// A batch is first sent to a quorum only.
     On,
-    /// Whichever is faster. A leader that runs phase 2 itself measures both; a delegate sends to all.
+    /// Whichever of `On` and `Off` is faster. A leader that runs phase 2 itself measures both; a delegate sends to all
+    /// members.
     #[default]
     Auto,
 }

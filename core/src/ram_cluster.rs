@@ -1,9 +1,9 @@
 //! A cluster in memory, for examples, tests and benchmarks: nodes, their disks, a network and a virtual clock.
 //!
-//! It is a driver like any other, and uses only the public interface of [`Node`]. Nothing happens by itself and nothing
-//! is random. [`RamCluster::request`] and [`RamCluster::run_for`] deliver all messages at once; the other methods and
-//! the public fields let a test control individual messages, disk operations and timers. The simulator has its own
-//! driver, with latencies and faults.
+//! It is a driver like any other, and uses only the public interface of [`Node`]. Nothing happens unless a method is
+//! called, and nothing is random. [`RamCluster::request`] and [`RamCluster::run_for`] deliver all messages at once; the
+//! other methods and the public fields let a test control individual messages, disk operations and timers. The
+//! simulator has its own driver, with latencies and faults.
 //!
 //! The methods panic if a node id does not exist, or if the nodes never become idle.
 
@@ -41,9 +41,9 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub network: VecDeque<Envelope>,
     /// Directions (from, to) in which messages are lost.
     pub cuts: BTreeSet<(NodeId, NodeId)>,
-    /// Whether `Hello` waits in the network like other messages. If not, it arrives when its link comes up.
+    /// Whether `Hello` waits in the network like other messages. If not, it is delivered immediately.
     pub queues_hellos: bool,
-    /// Whether [`RamCluster::step`] leaves the loop iteration open, because more input follows.
+    /// Whether [`RamCluster::step`] skips the end of the loop iteration, so that more input can follow in it.
     pub holds_turn: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,

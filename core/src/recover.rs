@@ -1,30 +1,30 @@
 //! Rebuilds the state of a cluster that has lost its quorum permanently, from the surviving disks.
 //!
 //! The members of these disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
-//! each disk is read as at the start of a member, and each index is decided as a candidate decides it in phase 1
-//! ([`choice`](crate::replica::choice)). The result is a state like that of a backup. That state bootstraps a new
-//! cluster ([`backup`](crate::backup)).
+//! each disk is read as if its member were starting, and each index is decided by the rules that a candidate uses in
+//! phase 1 ([`choice`](crate::replica::choice)). The result is a state like that of a backup. That state bootstraps a
+//! new cluster ([`backup`](crate::backup)).
 //!
 //! # Why nothing acknowledged is lost
-//! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the other
-//! members contain no phase 2 quorum. Then each phase 2 quorum has a sealed disk. So everything that was ever chosen is
-//! found, and the rest of the old cluster chooses nothing more, even if it still runs.
+//! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the members
+//! without a sealed disk cannot form a phase 2 quorum. Then each phase 2 quorum includes a sealed disk. So everything
+//! that was ever chosen is found, and the rest of the old cluster chooses nothing more, even if it still runs.
 //!
-//! That holds for each epoch in turn. The next epoch begins only when all entries up to the boundary are chosen, and
+//! That holds for each epoch in turn. The next epoch begins only when all entries of the current epoch are chosen, and
 //! recovery then finds those entries too. From there on, the quorums of the next configuration count. A disk that has
 //! not entered that epoch has accepted nothing in it, and never will. For each member, only the disk that votes in the
 //! epoch counts.
 //!
-//! This is also why the seal comes first. A disk that is read before it is sealed may accept a batch in between, and
+//! This is also why the seal comes first. A disk that is read before it is sealed could accept a batch in between, and
 //! that batch would be missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was
 //! read.
 //!
-//! # When acknowledged writes may be lost
-//! If the missing disks could form a phase 2 quorum, only entries that are known to be committed are certain. An
-//! operator may declare that the missing disks are lost. They then count as disks that hold nothing
-//! ([`Recovery::give_up`]), and execution stops at the first index whose batch is missing or may be outdated. So the
-//! result is a state that the cluster has been in, or was about to reach, but acknowledged writes may be missing at its
-//! end.
+//! # When acknowledged writes can be lost
+//! If the missing disks could form a phase 2 quorum, only entries that are known to be committed can be recovered with
+//! certainty. An operator may declare that the missing disks are lost. They then count as disks that hold nothing
+//! ([`Recovery::give_up`]), and execution stops at the first index whose batch is missing or might be outdated. So the
+//! result is a state that the cluster has been in, or was about to reach, but the latest acknowledged writes might be
+//! missing.
 
 use crate::{
     Node, NodeConfig, OpenError,
@@ -283,7 +283,7 @@ impl<S: Service> Recovery<S> {
 }
 
 /// Whether any disk holds a batch after `index` whose view is higher than that of every batch at `index`. The leader of
-/// that view may have decided on a different batch at `index`.
+/// that view might have decided on a different batch at `index`.
 fn is_superseded(answers: &BTreeMap<NodeId, Answer>, index: Index) -> bool {
     let view = |entry: &PromiseEntry| entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
     let here = answers.values().filter_map(|answer| answer.entries.get(&index)).map(view).max();

@@ -4,12 +4,12 @@
 //! window estimates how many bytes in flight keep the bottleneck busy and its queue short, as BBR does for TCP. It does
 //! not know what the bottleneck is, so the same code serves a link, a follower, and the whole path of a commit.
 //!
-//! - The *rate* is the number of bytes that were in flight, divided by the delay of the last of them. A sender that
-//!   uses less than half of the send window does not load the bottleneck, so its samples can only raise the rate,
-//!   unless they exceed the permitted delay.
-//! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the sum of base delay and
-//!   target delay. The base delay is added a second time, capped at two target delays, because a write may just miss a
-//!   group commit.
+//! - The *rate* is the number of bytes that were in flight, divided by the delay until the last of them was
+//!   acknowledged. A sender that uses less than half of the send window does not load the bottleneck, so its samples
+//!   can only raise the rate. The exception is a sample whose delay exceeds the permitted delay.
+//! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the *permitted delay*: the
+//!   base delay plus the target queueing delay. The base delay is added a second time, capped at two target delays,
+//!   because a write might just miss a group commit.
 //! - The send window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass
 //!   at any rate.
 //! - The base delay expires at the end of each *period*. The send window then shrinks to [`WINDOW_MIN`] for one round
@@ -114,7 +114,7 @@ impl SendWindow {
         self.is_saturated.then(|| Span(scale(bytes, SECOND, self.rate)))
     }
 
-    /// Records that the round trip is shared: another send window fills a queue in which this window's acknowledgements
+    /// Records that the round trip is shared: another send window fills a queue in which this sender's acknowledgements
     /// wait.
     pub fn share(&mut self, now: Time) {
         self.is_shared = true;
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn application_limited_sender_keeps_its_window() {
+    fn application_limited_sender_keeps_its_send_window() {
         let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
         window.send(Time::ZERO, 1, INITIAL_WINDOW);
         window.acknowledge(Time(1_000_000), 1);

@@ -1,7 +1,7 @@
 //! Finds the known word that a misspelt one probably means, for errors that end in "did you mean ...?".
 //!
-//! This module is in the core because the simulator's scenario files and the configuration files of `ios` both need it,
-//! and the core is their only common dependency.
+//! This module is in `iosdb-core` because the simulator's scenario files and the configuration files of `ios` both need
+//! it, and this crate is their only common dependency.
 
 use alloc::{vec, vec::Vec};
 

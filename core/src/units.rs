@@ -7,7 +7,7 @@
 use crate::time::Span;
 use core::fmt;
 
-/// The names of a unit, and how many nanoseconds or bytes it has.
+/// The names of a unit, and its size in nanoseconds or bytes.
 type Unit = (&'static [&'static str], u64);
 
 const SECOND: u64 = 1_000_000_000;
@@ -114,7 +114,8 @@ impl<'t> Decimal<'t> {
         (is_valid && fraction.len() <= Self::FRACTION_MAX).then_some((Self { whole, fraction }, rest.trim_start()))
     }
 
-    /// The product, or `None` if it overflows. It is rounded up, because zero turns some settings off.
+    /// The product, or `None` if it overflows. It is rounded up, so that a tiny value does not become zero, which turns
+    /// some settings off.
     fn times(&self, unit: u64) -> Option<u64> {
         let numerator: u128 = if self.fraction.is_empty() { 0 } else { self.fraction.parse().ok()? };
         let part = (numerator * u128::from(unit)).div_ceil(10_u128.pow(self.fraction.len() as u32));
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_alone_counts_seconds_only_in_commands() {
+    fn a_number_without_a_unit_means_seconds_only_in_commands() {
         assert_eq!((duration_or_seconds("60"), duration("60")), (Ok(Span::secs(60)), Err(UnitError::NotDuration)));
         assert_eq!(duration_or_seconds("0.25"), Ok(Span::millis(250)));
     }

@@ -1,4 +1,4 @@
-//! Tests of whole nodes in memory. They are one binary, so that the generic node is compiled and linked once.
+//! Tests of whole nodes in memory. They share one binary, so that the generic node is compiled and linked only once.
 
 mod callers;
 mod forwarding;

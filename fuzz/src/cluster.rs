@@ -21,13 +21,14 @@ pub fn config(node: u8, members: u8, seal: Seal) -> NodeConfig {
     NodeConfig { node: NodeId(node), configuration, options }
 }
 
-/// A cluster whose nodes are down.
+/// Creates a cluster whose disks are formatted and whose nodes have not started.
 pub fn formatted(members: u8, seal: Seal) -> Cluster {
     let NodeConfig { configuration, options, .. } = config(0, members, seal);
     Cluster::formatted(configuration, options, Store::default(), Sent::default())
 }
 
-/// Advances the time to the next deadline of a node, which then performs all due work. Its messages stay in transit.
+/// Advances the time to the next deadline of a node, which then performs all due work. The messages that it sends are
+/// not delivered.
 pub fn advance_time(cluster: &mut Cluster, id: NodeId) {
     if let Some((time, _)) = cluster.node(id).and_then(|node| node.deadline()) {
         cluster.finish_turn(id);

@@ -32,8 +32,8 @@ const FOLLOWER: NodeId = NodeId(1);
 const THIRD: NodeId = NodeId(2);
 const CLIENT: ConnectionId = ConnectionId(1);
 
-/// A node must not panic on any message, and all of its own messages must fit a frame. It may stop itself, for example
-/// because a peer lies about commits or its own disk refuses an operation.
+/// A node must not panic on any message, and all of its own messages must fit a frame. It is allowed to stop itself,
+/// for example because a peer lies about commits or its own disk refuses an operation.
 pub fn conversation(bytes: &[u8]) {
     let Some((role, mut rest)) = bytes.split_first() else { return };
     let (id, others) = roles(*role);
@@ -66,7 +66,8 @@ fn roles(role: u8) -> (NodeId, [NodeId; 2]) {
     if role.is_multiple_of(2) { (LEADER, [FOLLOWER, THIRD]) } else { (FOLLOWER, [LEADER, THIRD]) }
 }
 
-/// Removes one frame from the front of `rest`, as long as its length fields say, and decodes it.
+/// Removes one frame from the front of `rest` and decodes it. The frame's length fields determine how many bytes are
+/// removed.
 fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
     let frame = with_checksums::<M>(rest);
     *rest = &rest[frame.len().min(rest.len())..];
@@ -220,7 +221,7 @@ mod tests {
     use super::*;
     use iosdb_core::{message::PeerMessage, wire::HEAD_LEN};
 
-    /// The frames of all samples, each with the role and the step before it.
+    /// The frames of all samples, each with the sample's role byte and the step byte that precedes the frame.
     fn frames() -> Vec<(u8, u8, Vec<u8>)> {
         let mut frames = Vec::new();
         for (_, input) in samples() {

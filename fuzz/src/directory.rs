@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, ops::Range};
 const SIZE_MAX: usize = 128 << 10;
 /// Maximum number of files in an input, to bound the cost of processing it.
 const FILES_MAX: usize = 8;
-/// The number of zeros after which the encoder starts a new run of bytes.
+/// The number of consecutive zeros that makes the encoder start a new run of bytes.
 const GAP: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -130,7 +130,7 @@ impl Directory {
         DiskResult::Done
     }
 
-    /// The contents of every file, to be damaged.
+    /// Mutable access to the contents of every file, so that the caller can damage them.
     pub fn contents(&mut self) -> impl Iterator<Item = (FileId, &mut Vec<u8>)> {
         self.files.iter_mut().map(|(id, file)| (*id, &mut file.bytes))
     }

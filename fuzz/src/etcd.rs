@@ -19,7 +19,7 @@ use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;
 
 const CONNECTION: ConnectionId = ConnectionId(1);
-/// Maximum number of turns until the gateway is idle after the last request.
+/// Maximum number of event loop iterations that the gateway may need to become idle after the last request.
 const TURNS_MAX: usize = 100;
 
 /// For any input, the gateway never panics, and becomes idle.

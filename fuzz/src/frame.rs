@@ -49,7 +49,8 @@ pub fn client_frame(bytes: &[u8]) {
 
 fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     check_stream::<M>(bytes);
-    // Checksums reject almost every change to a frame, so a repaired copy is used to test the decoder behind them.
+    // Checksums reject almost every change to a frame, so a repaired copy is used to reach the decoder behind the
+    // checksum test.
     let repaired = with_checksums::<M>(bytes);
     check_stream::<M>(&repaired);
     if let Ok(message) = decode_frame::<M>(&Bytes::from(repaired)) {
@@ -59,7 +60,7 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     }
 }
 
-/// Every split of the bytes into reads must produce the same messages and the same error.
+/// However the bytes are split into reads, they must produce the same messages and the same error.
 fn check_stream<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     let whole = read_all::<M>([bytes]);
     let part = 1 + bytes.last().map_or(0, |byte| usize::from(*byte));

@@ -38,7 +38,7 @@ fn owner(seal: Seal) -> NodeConfig {
     config(0, 1, seal)
 }
 
-/// Starts a node that is alone in its cluster. Its disk is paused, so it does not get far.
+/// Starts a node that is alone in its cluster. Its disk is paused, so none of its disk operations complete.
 fn start(directory: Directory, seal: Seal) -> Result<Cluster, OpenError> {
     let mut cluster = cluster::formatted(1, seal);
     let member = cluster.member(OWNER);
@@ -77,7 +77,7 @@ fn check_journal(mut directory: Directory, seal: Seal) {
     }
 }
 
-/// Everything except the incarnation, which changes with each start.
+/// A copy of `recovered` without the incarnation, which changes with each start.
 fn without_incarnation(recovered: &Recovered) -> Recovered {
     let mut recovered = recovered.clone();
     recovered.identity.incarnation = Default::default();
@@ -132,7 +132,7 @@ fn settle(journal: &mut Journal, directory: &mut Directory) {
     panic!("the journal never comes to rest");
 }
 
-/// Far more operations than opening a full directory takes.
+/// Limit on disk operations. Opening a full directory takes far fewer.
 const OPERATIONS_MAX: usize = 1000;
 const OWNER: NodeId = NodeId(0);
 
@@ -231,7 +231,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     });
     let mut corrupted = second.clone();
     for (_, bytes) in corrupted.contents() {
-        // Damages the last payload of each segment, but not its id.
+        // Damages the last payload of each segment, but not the record's id slot.
         if let Some(last) = bytes.windows(4).rposition(|four| four == b"pppp") {
             bytes[last] ^= 1;
         }
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn the_samples_show_every_kind_of_entry() {
+    fn samples_contain_every_kind_of_entry() {
         let samples: Vec<_> = samples().into_iter().map(|(name, input)| (name, recovered(&input))).collect();
         let find = |wanted: &str| &samples.iter().find(|(name, _)| *name == wanted).expect("a sample").1;
         assert_eq!(find("fresh").entries, []);

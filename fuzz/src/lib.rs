@@ -1,5 +1,5 @@
-//! Fuzz targets: properties that must hold for *any* bytes that reach the system from outside, with one target per
-//! input.
+//! Fuzz targets: properties that must hold for *any* bytes that reach the system from outside, with one target per kind
+//! of input.
 //!
 //! | target | input | property |
 //! | --- | --- | --- |

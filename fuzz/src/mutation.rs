@@ -13,11 +13,11 @@ pub struct Mutator {
     corpus: Vec<Vec<u8>>,
 }
 
-/// Maximum length of a purely random input.
+/// Maximum length of a purely random input, in bytes.
 const RANDOM_LEN_MAX: u64 = 300;
 /// Maximum number of additional changes to an input.
 const CHANGES_MAX: u64 = 6;
-/// Values at which lengths, counts and indexes tend to go wrong.
+/// Values that often expose bugs in the handling of lengths, counts and indexes.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0x80, 0xff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
 impl Mutator {

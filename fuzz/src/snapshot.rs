@@ -10,11 +10,11 @@ use iosdb_store::{Operation, Store};
 
 /// Length of an input's header: the index and the state hash that the snapshot claims to have.
 const HEAD: usize = 16;
-/// The size of the chunks in which the stream is also processed. Any size must give the same result.
+/// The chunk size in bytes for the second, chunked restore of the stream. Any size must give the same result.
 const CHUNK_SIZE: usize = 7;
 
-/// Restores a snapshot stream as a whole and in chunks. Both must fail, or both must give the same state. A snapshot of
-/// that state must restore to it again.
+/// Restores a snapshot stream as a whole and in chunks. Both must fail, or both must give the same state. Taking a
+/// snapshot of that state and restoring it must give the same state again.
 pub fn snapshot_stream(bytes: &[u8]) {
     let Some((head, stream)) = bytes.split_first_chunk::<HEAD>() else { return };
     let [index, state_hash] = [&head[..8], &head[8..]].map(|n| u64::from_le_bytes(n.try_into().expect("eight bytes")));

@@ -1,5 +1,5 @@
-//! Tests of memory usage: a receiver allocates at most in proportion to the bytes received, whatever lengths they
-//! claim; and healthy links and members allocate almost nothing.
+//! Tests of memory usage: a receiver allocates at most in proportion to the bytes received, whatever their length
+//! fields claim; and healthy links and members allocate almost nothing.
 //!
 //! This file has a single test, because the counting allocator covers all threads of the process.
 

@@ -80,8 +80,8 @@ fn scenario_text() {
     replay("scenario_text");
 }
 
-/// The samples of some targets depend on the behaviour of nodes, so a committed sample may be older than the current
-/// one.
+/// The samples of some targets depend on the behaviour of nodes, so a committed sample can differ from the currently
+/// generated one.
 #[test]
 fn every_sample_has_a_committed_file() {
     for target in TARGETS {

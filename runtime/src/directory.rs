@@ -14,8 +14,9 @@
 //! directory can be formatted ([`formatting`]), and only a formatted one can be opened. All other cases are refused
 //! with advice on what to do. The journal defines the content of the files.
 //!
-//! Directories and files are created with permissions for their owner only. If others can read an existing directory,
-//! it is used with a warning. Root must not leave files of its own in the directory of another user: see [`Owner`].
+//! Directories and files are created with permissions for their owner only. If other users can read an existing
+//! directory, the member uses it but logs a warning. Root must not leave files of its own in the directory of another
+//! user: see [`Owner`].
 
 mod folder;
 mod formatting;
@@ -53,7 +54,8 @@ const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
 const JOINING: &str = "JOINING";
-/// How long to wait for a lock that another process holds. It may be about to exit, as in `kill PID && ios serve ...`.
+/// How long to wait for a lock that another process holds. That process might be about to exit, as in
+/// `kill PID && ios serve ...`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Delay before retrying an operation that failed for lack of resources.
@@ -88,7 +90,7 @@ pub enum DirectoryError {
     },
     /// The directory's node kept no journal, so its promises and votes are lost.
     Forgotten(PathBuf),
-    /// Root would run a member in the directory of another user.
+    /// The process runs as root, but the directory belongs to another user.
     OtherOwner {
         path: PathBuf,
         owner: Owner,
@@ -103,7 +105,7 @@ pub enum DirectoryError {
     },
 }
 
-/// Advice for a directory without data. If an existing member formats a new one, its cluster refuses it.
+/// Advice for a directory without data. If an existing member formats a new directory, its cluster refuses that member.
 const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: its \
     cluster refuses it with an empty directory. Only a member of a new cluster starts with --init";
 
@@ -187,7 +189,7 @@ impl Directory {
         })
     }
 
-    /// Checks the permissions of all files at once. The journal would treat a file that it may not read as damaged.
+    /// Checks the permissions of all files at once. The journal would treat a file without read permission as damaged.
     /// Other errors are left to the journal: a member can start on a read-only file system, for example.
     fn check_access(&self, access: Access) -> Result<(), DirectoryError> {
         let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
@@ -236,8 +238,8 @@ impl Directory {
             .map_err(unusable(&path, "make"))
     }
 
-    /// The genesis configuration of this directory's cluster. After the bootstrap the recorded one takes precedence, so
-    /// `configured` may list the current members and settings. Only the application must match.
+    /// The genesis configuration of this directory's cluster. After the bootstrap, the recorded configuration takes
+    /// precedence, so `configured` may list the current members and settings. Only the application must match.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
         let is_own = |recorded: &Configuration| {
@@ -255,8 +257,8 @@ impl Directory {
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
     }
 
-    /// Whether the directory records a first configuration that is unreadable, or not the one that its identity names.
-    /// Directories of older versions record none.
+    /// Whether the directory records a genesis configuration that is unreadable, or does not match the hash in its
+    /// identity. Directories from older versions have no such record.
     pub fn has_damaged_genesis(&self, identity: &Identity) -> bool {
         let is_own = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
         !is_own && self.path.join(GENESIS).exists()
@@ -266,11 +268,11 @@ impl Directory {
         Configuration::decode(&retry_on_shortage(|| fs::read(self.path.join(GENESIS))).ok()?)
     }
 
-    /// Creates the directory if necessary and locks it, to be followed by [`Directory::format`]. Refuses it unless it
-    /// is blank, or was formatted for the same `node` and cluster (`genesis` hash) and never used.
+    /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. Refuses the directory unless
+    /// it is blank, or was formatted for the same `node` and cluster (`genesis` hash) and never used.
     pub fn make(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
-        // No other member knows the disk id of a directory that was never used, so it may be replaced. The process that
-        // formatted it may have died before it could report success.
+        // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
+        // process that formatted it might have died before it could report success.
         let is_free = |contents: &Contents| match contents {
             Contents::Missing | Contents::Blank => true,
             Contents::Unused(identity) => (identity.node, identity.genesis) == (node, genesis),
@@ -287,13 +289,13 @@ impl Directory {
         if is_free(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
     }
 
-    /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. So after an
-    /// interruption, a snapshot that was written meanwhile is ignored.
+    /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. If formatting is
+    /// interrupted, any snapshot written so far is ignored.
     pub fn begin_format(&self) -> Result<(), DirectoryError> {
         perform(formatting::mark(&self.path))
     }
 
-    /// Marks a directory returned by [`Directory::make`] as a disk that waits for its first vote. The mark is written
+    /// Marks a directory returned by [`Directory::make`] as a disk that has not voted yet. The mark is written
     /// before the identity, so a crash cannot leave such a disk unmarked.
     pub fn begin_joining(&self) -> Result<(), DirectoryError> {
         perform([Step::Write(self.path.join(JOINING), Vec::new()), Step::Sync(self.path.clone())])
@@ -304,7 +306,7 @@ impl Directory {
         path.join(JOINING).exists()
     }
 
-    /// Durably removes the mark of [`Directory::begin_joining`]. The member may be running.
+    /// Durably removes the mark of [`Directory::begin_joining`]. This is safe while the member runs.
     pub fn end_joining(path: &Path) -> Result<(), DirectoryError> {
         let mark = path.join(JOINING);
         fs::remove_file(&mark).map_err(unusable(&mark, "remove"))?;
@@ -372,7 +374,7 @@ impl Directory {
         &self.path
     }
 
-    /// The handle through which its files are opened.
+    /// The handle through which the directory's files are opened.
     pub(crate) fn folder(&self) -> &Folder {
         &self.folder
     }
@@ -450,8 +452,8 @@ enum Contents {
     Missing,
     /// An empty directory, or the remains of an interrupted attempt to format one.
     Blank,
-    /// A formatted directory in which no node has started. It has no segment, and a node sends nothing before it has
-    /// created one.
+    /// A formatted directory in which no node has started. The directory has no segment, and a node sends no message
+    /// before it has created a segment.
     Unused(Identity),
     /// The directory of a node, or what is left of it.
     Used,
@@ -477,7 +479,7 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
         if used.is_some() || names.iter().any(|name| name == FORGETFUL) {
             return Ok(Contents::Used);
         }
-        // An unreadable directory must not be formatted.
+        // If the identity cannot be read, the directory counts as used, so that it is not formatted.
         let Ok(content) = retry_on_shortage(|| fs::read(path.join(IDENTITY))) else { return Ok(Contents::Used) };
         return Ok(match identity_of(&content) {
             Some(identity) => Contents::Unused(identity),

@@ -9,7 +9,7 @@
 //! The node gets all inputs that are ready before it is woken to finish the iteration, so batches grow with the load
 //! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
 //! write to their disks at the same time as this node. Answers to clients are sent before the disk operations too,
-//! unless there are so many that the disk would have to wait.
+//! unless there are so many that sending them would delay the disk operations.
 //!
 //! The loop does not know which protocols clients speak. It exchanges only the values of the [seam](crate::seam) with
 //! the client side.
@@ -49,10 +49,10 @@ use std::{
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
 const WAKES_PER_TURN: usize = 64;
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers, to find out which clients
-/// read slowly. Short requests may have long answers, and one read may bring many such requests.
+/// read slowly. Short requests may have long answers, and one read from a socket can contain many such requests.
 const RESPONSE_BYTES_PER_TURN: usize = 1 << 20;
-/// With answers for more connections than this, disk operations are submitted first: sending takes about as long as a
-/// sync.
+/// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
+/// answers takes about as long as a sync.
 const DISK_FIRST_ABOVE: usize = 64;
 /// How long the loop continues after the node has stopped, to send its last responses.
 const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
@@ -107,15 +107,15 @@ struct LoopState {
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
-    /// The read buffer for peers only. Their payloads stay in the log, and would pin the memory of client payloads in a
-    /// shared buffer.
+    /// The read buffer for peers only. Payloads from peers stay in the log. In a buffer shared with clients, they would
+    /// keep the memory of client payloads allocated too.
     read_buffer: ReadBuffer,
     /// When the node began to compute the outputs in `out`.
     begun: Time,
     unsendable: LogLimiter,
     /// The node has received `Input::Shutdown`.
     stopping: bool,
-    /// The node knows that its disk refuses writes.
+    /// The node has been told that its disk refuses writes.
     blocked: bool,
 }
 
@@ -219,8 +219,8 @@ impl<S: Service> EventLoop<S> {
         }
         self.peers.turn(now, self.poll.registry(), read_buffer, inputs);
         self.clients.receive(now, self.poll.registry(), inputs);
-        // A sync may have ended during these reads. Taking its completion now lets the requests just read join the next
-        // group commit at once.
+        // A sync may have ended during these reads. Handling its completion now lets the newly read requests join the
+        // next group commit at once.
         while let Some((op, result)) = self.disk.completed(now) {
             inputs.push_back(Input::Disk { op, result });
         }
@@ -375,7 +375,7 @@ impl<S: Service> EventLoop<S> {
         None
     }
 
-    /// Adds the driver's facts to reports, and counts refusals.
+    /// Adds the facts that only the runtime knows to the node's reports, and counts refusals.
     fn complete_replies(&mut self, now: Time) {
         let mut out = std::mem::take(&mut self.state.out);
         for output in &mut out {

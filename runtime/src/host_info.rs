@@ -80,7 +80,7 @@ pub(crate) struct HostInfo {
     pub(crate) durable: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
-    /// Open files that the member needs if all permitted connections exist.
+    /// The number of open files that the member needs with the maximum number of connections.
     pub(crate) files_wanted: u64,
     /// When the node was started.
     pub(crate) started: Time,
@@ -89,8 +89,9 @@ pub(crate) struct HostInfo {
     pub(crate) loopback: Arc<OnceLock<SocketAddr>>,
 }
 
-/// Counts the elections that this member takes part in after an election timeout. They begin with a pre-vote. A
-/// transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not count.
+/// Counts the elections that this member takes part in after an election timeout. Such elections begin with a pre-vote.
+/// A transfer of leadership, an orderly stop and a new configuration raise the view without a pre-vote, and do not
+/// count.
 pub(crate) struct Elections {
     leader_timed_out: bool,
     /// The times of the most recent elections.
@@ -105,7 +106,7 @@ impl Elections {
         Self { leader_timed_out: false, times: VecDeque::new(), total }
     }
 
-    /// Follows the outputs of the node.
+    /// Inspects one output of the node, to detect elections.
     #[inline]
     pub(crate) fn observe(&mut self, now: Time, output: &Output) {
         match output {
@@ -155,8 +156,8 @@ impl HostInfo {
 
 /// Warns if other members cannot reach this one because the name that they use resolves to a loopback `address` here.
 /// Debian, for example, maps a machine's own name to 127.0.1.1. A cluster on one machine is no reason to warn, so the
-/// names of the others are resolved too. That may take long, so a thread does it. The thread also sets `found`, for the
-/// member's report.
+/// names of the other members are resolved too. That may take long, so a thread does it. The thread also sets `found`,
+/// for the member's report.
 pub(crate) fn check_loopback(
     node: NodeId,
     address: SocketAddr,
@@ -231,8 +232,8 @@ pub fn memory_limit() -> u64 {
     }
 }
 
-/// Used memory and its limit: those of the machine, or of the control group with the lowest limit if that is less. Page
-/// cache does not count as used, because the system reclaims it on demand.
+/// The memory in use and its limit, for the machine or for a control group of this process, whichever has the lowest
+/// limit. Page cache does not count as used, because the system reclaims it on demand.
 fn memory() -> Utilization {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let text = read("/proc/meminfo");
@@ -243,7 +244,7 @@ fn memory() -> Utilization {
     machine.into_iter().chain(group).min_by_key(|memory| memory.limit).unwrap_or_default()
 }
 
-/// The memory of the control group with the lowest limit, among `groups` and those above them. `groups` has the format
+/// The memory of the control group with the lowest limit, among `groups` and their ancestors. `groups` has the format
 /// of `/proc/self/cgroup`. A container may see its own group at `root`, whatever its path is.
 fn group_memory(root: &Path, groups: &str) -> Option<Utilization> {
     let of_line = |line: &str| {

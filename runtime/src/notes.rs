@@ -5,8 +5,8 @@ use iosdb_core::{NodeId, Note, Span, Time};
 use iosdb_net::LogLimiter;
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
-/// Number of lines of one kind that are logged before rate limiting begins. An election or a start causes a few at
-/// once.
+/// Number of lines of one kind that are logged before rate limiting begins. An election or a start causes a few such
+/// lines at once.
 const LOG_BURST: u32 = 10;
 
 /// Declares the counted kinds of trace events and their names.
@@ -86,13 +86,15 @@ pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
     }
 }
 
-/// Counts trace events and writes them to the log: events for operators at `info` or above and rate-limited, those that
-/// explain a view change or a repair at `debug`, and those of every request at `trace`.
+/// Counts trace events and writes them to the log. Events for operators are logged at `info` or above, with a rate
+/// limit. Events that explain a view change or a repair are logged at `debug`, and events that occur for every request
+/// at `trace`.
 #[derive(Debug)]
 pub(crate) struct NoteLog {
     /// Indexed by [`Kind`].
     counts: [Counter; NAMES.len()],
-    /// One limiter for each kind of event and each member that it is about, so their number is bounded.
+    /// One limiter for each pair of event kind and member that the event concerns. So the number of limiters is
+    /// bounded.
     limits: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
@@ -119,7 +121,8 @@ impl NoteLog {
     /// Counts an event, and logs it unless the rate limit of its kind suppresses it. `votes` is false for a learner.
     pub(crate) fn record(&mut self, now: Time, note: &Note, votes: bool) {
         let kind = kind(note) as usize;
-        // Every request causes several events. There is one writer, so the costly atomic addition is not needed.
+        // Every request causes several events. Only one thread writes the counter, so the costly atomic addition is not
+        // needed.
         let count = self.counts[kind].inner();
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         if log_detail(note) {

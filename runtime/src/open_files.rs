@@ -5,12 +5,12 @@ use crate::clients::{ClientLimits, SURPLUS_MAX};
 /// Open files reserved for the data directory, links to peers, and tools that inspect the process.
 const RESERVED: usize = 256;
 
-/// Open files that the member needs if all permitted connections exist.
+/// The number of open files that the member needs with the maximum number of connections.
 pub(crate) fn needed(limits: ClientLimits) -> u64 {
     (limits.connections + SURPLUS_MAX + RESERVED) as u64
 }
 
-/// Raises the limit of open files to what these clients need, as far as the system allows. If that is not enough, fewer
+/// Raises the limit of open files to what `limits` requires, as far as the system allows. If that is not enough, fewer
 /// clients are accepted, so that peers, disk and operators still have enough open files.
 pub(crate) fn fit(limits: ClientLimits) -> ClientLimits {
     let open_files = raise_file_limit(needed(limits));
@@ -28,7 +28,7 @@ pub(crate) fn fit(limits: ClientLimits) -> ClientLimits {
 }
 
 /// Raises the soft limit of open files to `wanted`, or as far as the system allows. Returns the resulting limit, or
-/// `None` if there is none.
+/// `None` if open files are unlimited.
 pub fn raise_file_limit(wanted: u64) -> Option<u64> {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);

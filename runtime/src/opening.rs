@@ -1,5 +1,6 @@
-//! Serves clients while a member starts. Reading its state may take seconds, and resolving its own name minutes.
-//! Health checks must see during that time that the process is alive and not ready. All other requests are refused.
+//! Serves clients while a member starts. Reading its state may take seconds, and resolving its own name may take
+//! minutes. Health checks must see during that time that the process is alive and not ready. All other requests are
+//! refused.
 
 use crate::{clients::Clients, source::Source};
 use iosdb_gateway::Scope;
@@ -15,7 +16,7 @@ use std::{
     thread,
 };
 
-/// The handle by which the thread that opens the member adds listeners. Dropping it stops the temporary event loop,
+/// Lets the thread that opens the member add listeners. Dropping this handle stops the temporary event loop,
 /// also after a panic.
 pub(crate) struct Opening<'w> {
     /// Sending `None` stops the temporary event loop.
@@ -44,7 +45,7 @@ impl Drop for Opening<'_> {
     }
 }
 
-/// Runs `work` on a separate thread, and serves `clients` meanwhile. Their listeners and connections stay registered
+/// Runs `work` on a separate thread, and serves `clients` meanwhile. The listeners and connections stay registered
 /// with `poll`, for the event loop.
 pub(crate) fn serve_meanwhile<T: Send>(
     clients: &mut Clients,
@@ -64,7 +65,7 @@ pub(crate) fn serve_meanwhile<T: Send>(
 
 fn serve(clients: &mut Clients, poll: &mut Poll, added: &Receiver<Option<(Listener, Scope)>>) -> io::Result<()> {
     let (mut clock, mut events) = (Clock::default(), Events::with_capacity(64));
-    // Stays empty, because no request is admitted.
+    // This queue stays empty, because no request is admitted.
     let mut inputs = VecDeque::new();
     loop {
         for message in added.try_iter() {

@@ -42,14 +42,15 @@ use std::{
     thread::JoinHandle,
 };
 
-/// The risk of an address without TLS that other machines can reach.
+/// The warning for an address that has no TLS and that other machines can reach.
 const UNENCRYPTED: Option<&str> = Some("unencrypted: anyone who reaches it may use it");
 
 /// The settings of one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
     pub node: NodeId,
-    /// The configuration with which to bootstrap the cluster. Afterwards the recorded one takes precedence.
+    /// The configuration with which to bootstrap the cluster. After the bootstrap, the recorded configuration takes
+    /// precedence.
     pub configuration: Configuration,
     /// The options of the node.
     pub options: Options,
@@ -75,7 +76,8 @@ pub struct ClientPorts {
     pub client: String,
     /// Serves the same protocols as `client`.
     pub http: Option<String>,
-    /// Serves the same protocols as `client`, over TLS if `tls` is set. It opens only when the node is open.
+    /// Serves the same protocols as `client`, over TLS if `tls` is set. It accepts connections only once the node is
+    /// open.
     pub etcd: Option<String>,
     /// Serves only health checks and metrics.
     pub metrics: Option<String>,
@@ -353,8 +355,8 @@ fn open_node<S: Service>(
     Ok(node)
 }
 
-/// Formats a blank data directory for a member of a new cluster. It may be repeated after an interrupted attempt, as
-/// long as the directory was formatted for the same member and never used.
+/// Formats a blank data directory for a member of a new cluster. It is safe to repeat this after an interrupted
+/// attempt, as long as the directory was formatted for the same member and never used.
 pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Result<(), ServerError> {
     let directory = Directory::make(data, node, configuration.genesis_hash()).map_err(ServerError::Directory)?;
     let nonce = DiskNonce(random().map_err(system("draw a random number"))?);
@@ -430,7 +432,7 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
 }
 
 /// Runs `write`, which formats or changes a data directory. If root writes in the directory of another user, that user
-/// becomes the owner of the files, even after a failure. Returns that user.
+/// becomes the owner of the files, even after a failure. Returns that user, if there is one.
 pub fn write_for_owner(
     data: &Path,
     write: impl FnOnce() -> Result<(), ServerError>,

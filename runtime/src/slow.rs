@@ -1,4 +1,4 @@
-//! The slow-request log line: how long requests took, which phase took longest, and who sent the first one.
+//! The slow-request log line: how long requests took, which phase took longest, and who sent the first of the requests.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
@@ -15,7 +15,7 @@ use iosdb_net::LogLimiter;
 
 /// Logs slow requests, rate-limited.
 pub(crate) struct SlowLog {
-    /// Shortest duration that counts as slow; zero turns the line off.
+    /// Shortest duration that counts as slow; zero turns this logging off.
     threshold: Span,
     limiter: LogLimiter,
 }

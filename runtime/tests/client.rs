@@ -70,7 +70,7 @@ fn count() -> Bytes {
     encode(&[Operation::count(Keys::ALL)]).unwrap()
 }
 
-/// The number of keys, and the revision at which they were counted.
+/// The number of keys, and how many revisions had been written when they were counted.
 fn counted(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
@@ -112,7 +112,7 @@ fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
 }
 
 #[test]
-fn threads_share_a_store_that_takes_few_calls_at_a_time() {
+fn many_threads_share_a_store_with_a_low_limit_on_concurrent_calls() {
     let alone = SingleMember::start();
     let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
     let store = iosdb_client::Store::with_options([&alone.address], TIMEOUT.into(), options).unwrap();

@@ -1,4 +1,4 @@
-//! `sim check`: checks histories for linearizability, of this system and of others.
+//! `sim check`: checks histories for linearizability, whether they come from Ios or from another system.
 
 use crate::source::SeedArgs;
 use clap::Args;
@@ -34,14 +34,14 @@ pub struct CheckArgs {
     json: bool,
 }
 
-/// Numbers of files by verdict.
+/// The number of files with each verdict.
 #[derive(Default)]
 pub struct Checked {
     pub illegal: usize,
     pub undecided: usize,
 }
 
-/// Checks every file. All are read first, so that a misspelt name is reported before any check.
+/// Checks every file. All files are read first, so that a misspelt name is reported before any check.
 pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> {
     if args.seed.seed.is_some() {
         return check_seed(&args.seed, print);
@@ -73,7 +73,8 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> 
     Ok(checked)
 }
 
-/// Every run ends with a check of its clients' history, unless another violation ends it before.
+/// Runs a seed and reports its linearizability verdict. Every run ends with that check, unless another violation ends
+/// the run first.
 fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<Checked, String> {
     let (name, scenario) = seed.load(None)?;
     let outcome = run_caught(&mut world::run, &scenario);

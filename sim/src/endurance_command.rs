@@ -34,5 +34,5 @@ fn usage() -> Usage {
     Usage { processor: word("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE) }
 }
 
-/// The page size in bytes on the machines that run this, as counted by `statm`.
+/// The page size in bytes, assumed for every machine that runs this. `statm` counts in pages.
 const PAGE: u64 = 4096;

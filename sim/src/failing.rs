@@ -48,7 +48,7 @@ impl FailureSaver {
 }
 
 fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, String> {
-    // A failure that only shows in a comparison of two runs cannot be shrunk.
+    // A failure that shows only when two runs are compared (nondeterminism) cannot be shrunk.
     let Some(shrunk) = shrink(&failure.scenario, BUDGET, &mut World::default()) else { return Ok(None) };
     write(file, &shrunk.scenario.with_story(&shrunk.story(&format!("seed {}", failure.seed))))?;
     Ok(Some(file.to_path_buf()))

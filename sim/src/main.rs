@@ -1,7 +1,8 @@
 //! `sim`: runs simulated clusters, from seeds or from scenario files, and reports violations.
 //!
-//! Exit codes: 0 as expected; 1 a violation, or a scenario that did not do what it says; 2 wrong usage or unreadable
-//! input; 3 the time limit was reached before all seeds were run, or a history could not be decided.
+//! Exit codes: 0 as expected; 1 a violation, or a scenario that did not meet its expectation or has a line without
+//! effect; 2 wrong usage or unreadable input; 3 the time limit was reached before all seeds were run, or a history
+//! could not be decided.
 
 mod check_command;
 mod diagram_command;
@@ -166,7 +167,7 @@ fn main() -> ExitCode {
     }))
 }
 
-/// Ignores errors: standard output may be a closed pipe, which is not a failure of the run.
+/// Prints text and ignores errors: standard output might be a closed pipe, which is not a failure of the run.
 fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
@@ -233,7 +234,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
     })
 }
 
-/// Lines of events are truncated at this many characters, because whole segments of zeros tell nothing.
+/// Lines of events are truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
 /// Prints the story, or every event followed by the report.

@@ -2,7 +2,7 @@
 
 use iosdb_sim::{Counter, Oracle, Outcome, Scenario, internals::CounterKind};
 
-/// Counters that are added up, with the words for one and for several.
+/// A group of counters that are added up, with the singular and plural label for the sum.
 type CounterGroup = (&'static [Counter], &'static str, &'static str);
 
 const MEMBERS: &[CounterGroup] = &[
@@ -57,7 +57,8 @@ const PROPERTIES: [(Oracle, &str); 4] = [
     (Oracle::Liveness, "service resumes"),
 ];
 
-/// `arguments`, such as `--seed 42`, select this run in other commands. `own_arguments` select it in this command.
+/// The summary of a run. `arguments`, such as `--seed 42`, select this run in subcommands. `own_arguments` select it in
+/// plain `sim`, without a subcommand.
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own_arguments: &str) -> String {
     let list = |items: &[CounterGroup], none: &str| {
         let phrases = items.iter().filter_map(|(counters, one, many)| {

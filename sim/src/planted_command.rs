@@ -34,7 +34,7 @@ pub struct PlantedArgs {
     table: Option<PathBuf>,
 }
 
-/// Plants one bug after the other. Returns whether all were found and no harmless change was reported.
+/// Plants one bug after the other. Returns whether every bug was found and no harmless change caused a violation.
 pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
     let specs = planted::load(&args.dir, root, &args.names)?;
@@ -64,7 +64,7 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     Ok(trials.iter().all(|trial| trial.error().is_none()))
 }
 
-/// Runs the exploration for each spec. Returns whether every bug was found and no harmless change was reported.
+/// Runs the exploration for each spec. Returns whether every bug was found and no harmless change caused a violation.
 fn explore(bench: &Bench, root: &Path, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
     let mut all = true;
     for spec in specs {
@@ -77,8 +77,8 @@ fn explore(bench: &Bench, root: &Path, specs: &[Spec], print: &dyn Fn(&str)) -> 
     Ok(all)
 }
 
-/// Runs all specs. An error in one does not stop the others. The table is updated after each bug, because all of them
-/// together take long.
+/// Runs all specs. An error in one spec does not stop the others. The table is updated after each bug, because running
+/// all of them takes a long time.
 fn run(args: &PlantedArgs, bench: &Bench, root: &Path, specs: &[Spec]) -> Result<Vec<Trial>, String> {
     let (mut trials, mut errors) = (Vec::new(), Vec::new());
     for spec in specs {
@@ -106,13 +106,14 @@ fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
-/// The cargo binary that started this program, if there is one; another one may belong to a different toolchain.
+/// The cargo binary that started this program, if there is one; another cargo binary might belong to a different
+/// toolchain.
 #[expect(clippy::disallowed_methods, reason = "cargo tells its children in no other way which one it is")]
 fn cargo() -> PathBuf {
     std::env::var("CARGO").map_or_else(|_| "cargo".into(), PathBuf::from)
 }
 
-/// The first 16 digits of a hash are enough.
+/// Parses a hexadecimal selection key. Only the first 16 digits of a hash are used.
 fn key(text: &str) -> Result<u64, String> {
     let digits = text.get(..text.len().min(16)).unwrap_or(text);
     u64::from_str_radix(digits, 16).map_err(|_| format!("{text:?} is not a hexadecimal number"))

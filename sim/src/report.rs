@@ -61,7 +61,7 @@ fn head(text: &mut String, name: &str, scenario: &Scenario) -> fmt::Result {
     Ok(())
 }
 
-/// Milliseconds are precise enough for people.
+/// Formats nanoseconds as seconds with millisecond precision.
 fn rounded(nanos: u64) -> String {
     format!("{}.{:03} s", nanos / 1_000_000_000, nanos / 1_000_000 % 1000)
 }
@@ -100,7 +100,7 @@ fn columns<'a>(text: &mut String, title: &str, pairs: impl Iterator<Item = (&'a 
 pub struct ViolationRecord {
     pub seed: u64,
     pub oracle: String,
-    /// The file that reproduces it.
+    /// The scenario file that reproduces the failure.
     pub scenario: String,
     /// The shrunk scenario that fails in the same way, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -120,7 +120,7 @@ impl fmt::Display for ViolationRecord {
 pub struct Summary {
     /// The number of runs.
     pub clusters: u64,
-    /// The number of queue items processed.
+    /// The number of simulator events processed.
     pub events: u64,
     /// The number of client operations started.
     pub operations: u64,
@@ -135,7 +135,7 @@ pub struct Summary {
     pub seeds: String,
     /// The shard, as `K/M`; merged shards as `K+L/M`.
     pub shard: String,
-    /// Duration in real seconds; the longest one for merged reports.
+    /// The wall-clock duration in seconds. A merged report has the longest duration of its parts.
     pub wall_s: f64,
     /// Events per real second, summed over all threads.
     pub events_per_s: f64,

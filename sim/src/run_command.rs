@@ -210,7 +210,7 @@ fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) 
     Ok((Summary::new(&campaign, &sweep.seeds, sweep.shard, seconds, saved), campaign.complete))
 }
 
-/// Runs a sweep chunk by chunk. Each finished chunk is a line in the file, so an interrupted machine loses at most one
+/// Runs a sweep chunk by chunk. Each finished chunk is a line in the file, so an interrupted sweep loses at most one
 /// chunk. An incomplete last line is ignored.
 fn run_resumable(
     sweep: &Sweep,

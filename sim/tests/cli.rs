@@ -93,8 +93,8 @@ fn a_study_prints_and_writes_its_figures() {
 #[test]
 fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
-    // Enough commits that random variation in a tenth stays below the permitted growth. The 99th percentile then
-    // depends on 30 requests.
+    // Enough commits that random variation in an interval (a tenth of the run) stays below the permitted growth. The
+    // 99th percentile then depends on 30 requests.
     let few = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
     let text = check(folder.path(), &few, 0, "snapshots");
     for part in ["tenth", "holds  events", "holds  disk"] {
@@ -176,7 +176,7 @@ fn commands_accept_a_seed_instead_of_a_file() {
 }
 
 #[test]
-fn shards_and_threads_give_one_digest() {
+fn digest_is_independent_of_shards_and_threads() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let report = |args: &[&str]| {

@@ -1,9 +1,9 @@
-//! Replays every committed scenario: it must contain a story, end as it expects, and every line of its plan must have
-//! an effect.
+//! Replays every committed scenario. Each must have a comment that tells its story, and must end as it expects. Every
+//! line of its plan must have an effect.
 //!
 //! A story depends on protocol events, which survive most code changes, but the first leader depends on the seed. If a
-//! line has lost its effect because another node leads now, look for a seed for which the story is true again. If there
-//! is none, find out why.
+//! line has lost its effect because a different node now leads, look for a seed with which the run matches the story
+//! again. If there is none, find out why.
 
 use iosdb_sim::{
     Scenario, Trail,

@@ -15,7 +15,7 @@ use tokio::{
     process::Command,
 };
 
-/// Loads that warm up a Java virtual machine before the measurement, so that frequent code is compiled.
+/// Loads that warm up a Java virtual machine before the measurement, so that its hot code is compiled.
 const JIT_WARM_UP: [(Load, Duration); 2] = [
     (Load { kind: RequestKind::Put, clients: 256, connections: 4 }, Duration::from_secs(12)),
     (Load { kind: RequestKind::Get, clients: 256, connections: 4 }, Duration::from_secs(8)),
@@ -23,7 +23,7 @@ const JIT_WARM_UP: [(Load, Duration); 2] = [
 
 /// The paths that every system is started with.
 pub struct Paths {
-    /// The program `ios`.
+    /// The path of the `ios` binary.
     pub ios: PathBuf,
     /// The parent of the data directories.
     pub data: PathBuf,
@@ -45,7 +45,8 @@ enum Clients {
     Builtin(Target),
 }
 
-/// The address for clients: that of the leader, if there is one, so that requests need not be forwarded.
+/// The address that clients connect to. It is the leader's, if the system has one, so that requests need not be
+/// forwarded.
 #[derive(Clone, Copy)]
 enum Target {
     Etcd(SocketAddr),

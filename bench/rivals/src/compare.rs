@@ -1,5 +1,5 @@
-//! The comparison. All systems run during the whole comparison and are measured in turns, so that other activity on the
-//! machine affects all alike. Only one of them is under load at a time.
+//! The comparison. All systems stay up throughout and take turns being measured, so that other activity on the machine
+//! affects them equally. Only one of them is under load at a time.
 
 use crate::{
     BoxError,

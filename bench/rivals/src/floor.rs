@@ -1,7 +1,8 @@
-//! The floor of the comparison: three processes that copy and sync every write, and do nothing else.
+//! The "floor", a baseline for the comparison: three processes that copy and sync every write, and do nothing else.
 //!
 //! There is no consensus: no elections, no checks, no state and no recovery. Every system that replicates to three
-//! disks on this machine has to do at least this much, so a system's distance from the floor shows its overhead.
+//! disks on this machine has to do at least this much, so the gap between a system's results and the floor's shows its
+//! overhead.
 //!
 //! Each process has one thread. The leader takes all waiting requests as a batch, sends it to both followers, writes
 //! and syncs its own log, waits until one follower has done the same, and answers.
@@ -21,7 +22,7 @@ use std::{
 
 /// The size of a request in bytes: 16 for the key, 64 for the value, and 8 for the request number.
 pub const REQUEST: usize = 88;
-/// Bytes of an answer, which repeats the start of the request.
+/// The size of an answer in bytes. An answer repeats the start of its request.
 pub const ANSWER: usize = 16;
 /// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update its length.
 /// Writing wraps around at the end.
@@ -31,7 +32,7 @@ const READ_BATCH_MAX: usize = 64;
 /// The epoll token of the listener, in place of a client's number.
 const LISTENER_TOKEN: u64 = u64::MAX;
 
-/// Runs a follower, which copies the data of its leader. After the leader has gone, another may connect.
+/// Runs a follower, which copies the data of its leader. After the leader disconnects, another leader can connect.
 pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
     let mut log = Log::make(log)?;
     let listener = TcpListener::bind(listen)?;
@@ -49,7 +50,7 @@ pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
     }
 }
 
-/// False if the other end has closed the connection.
+/// Whether a read succeeded. False if the other end has closed the connection.
 fn is_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
     match read {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(false),
@@ -57,7 +58,7 @@ fn is_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
     }
 }
 
-/// Runs the leader for clients, with the followers at these addresses.
+/// Runs the leader, which serves clients on `listen` and replicates to `followers`.
 pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), BoxError> {
     let mut log = Log::make(log)?;
     let mut followers = followers.iter().map(|at| Follower::connect(*at)).collect::<Result<Vec<_>, _>>()?;
@@ -120,7 +121,7 @@ struct Clients {
     listener: TcpListener,
     streams: Vec<Option<TcpStream>>,
     events: Vec<epoll::Event>,
-    /// Clients in the order of their requests, each with its number of bytes.
+    /// The clients in the order of their requests, each with the number of bytes that it sent.
     senders: Vec<(usize, usize)>,
     answers: Vec<u8>,
     buffer: Vec<u8>,

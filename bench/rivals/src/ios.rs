@@ -1,4 +1,4 @@
-//! Starts three members with `ios serve`, and measures them with `ios bench run`. Clients of etcd can use them too.
+//! Starts three members with `ios serve`, and measures them with `ios bench run`. The members also serve etcd clients.
 
 use crate::{
     BoxError,

@@ -1,6 +1,6 @@
-//! Loads and their measurement, by the rules of `ios bench run`: a closed loop, in which each client waits for an
-//! answer before it sends the next request. Latencies cover all requests begun during the measurement; throughput
-//! counts the answers received within it.
+//! Loads and their measurement. The rules are those of `ios bench run`: a closed loop, in which each client waits for
+//! an answer before it sends the next request. Latency covers all requests begun during the measurement; throughput
+//! counts the answers received during the measurement.
 
 use crate::{
     BoxError,
@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// Number of keys, each of 16 bytes. The default of `ios bench run`.
+/// Number of keys, each of 16 bytes. This is the default of `ios bench run`.
 pub const KEYS: u64 = 10_000;
 /// The value of every put.
 pub const VALUE: [u8; 64] = [b'v'; 64];

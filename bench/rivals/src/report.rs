@@ -7,7 +7,7 @@ use std::fs;
 /// The result of one run.
 pub struct Run {
     pub load: Load,
-    /// The round, from 1.
+    /// The number of the round, starting at 1.
     pub round: u32,
     pub system: String,
     pub metrics: Metrics,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_those_within_a_round() {
+    fn ratios_are_computed_within_a_round() {
         let load: Load = "64".parse().unwrap();
         let metrics = |all| Metrics { per_second: all, p50_us: all, p99_us: all, servers_us: all, client_us: all };
         let run = |round, system: &str, all| Run {

@@ -87,7 +87,7 @@ impl Servers {
 impl Drop for Servers {
     #[expect(clippy::disallowed_methods, reason = "nothing else runs when servers are dropped")]
     fn drop(&mut self) {
-        // Errors mean that a process has already ended.
+        // An error means that the process has already exited.
         for process in &self.processes {
             let _ = kill_process(Pid::from_child(process), Signal::TERM);
         }
@@ -113,8 +113,8 @@ fn ticks(stat: &str) -> Option<u64> {
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
 
-/// A free address of this machine. Its port is below the range for outgoing connections, so no outgoing connection
-/// takes it before the server does.
+/// A free local address. Its port is below the ephemeral range, so that no outgoing connection takes the port before
+/// the server binds it.
 pub fn free_address() -> SocketAddr {
     loop {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fastrand::u16(10_000..32_000)));

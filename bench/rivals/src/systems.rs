@@ -3,7 +3,7 @@
 use crate::load::{Load, RequestKind};
 use std::{env, path::Path};
 
-/// The path in Debian's package.
+/// The path of ZooKeeper's JAR file in the Debian package.
 pub const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +20,7 @@ pub enum System {
     Floor,
 }
 
-/// All systems with their names on the command line. The others are compared with the first.
+/// All systems with their names on the command line. The first system is the reference for the others.
 pub const ALL: [(&str, System); 8] = [
     ("ios-simple", System::Ios("simple")),
     ("ios-delegated", System::Ios("delegated")),
@@ -33,7 +33,7 @@ pub const ALL: [(&str, System); 8] = [
 ];
 
 impl System {
-    /// The missing Debian package, if any.
+    /// The Debian package that this system needs, if it is not installed.
     pub fn missing(self) -> Option<&'static str> {
         let is_installed = |program: &str| {
             let folders = env::var_os("PATH").unwrap_or_default();

@@ -16,7 +16,7 @@ use tokio::{
 
 /// The protocol of a store.
 pub trait Protocol: Send + Sync {
-    /// Bytes to send before all requests. The store answers them.
+    /// Bytes to send before the first request. The store answers them.
     fn handshake(&self) -> Vec<u8> {
         Vec::new()
     }
@@ -91,7 +91,7 @@ async fn shake_hands(stream: &mut TcpStream, protocol: &impl Protocol) -> Result
     Ok(())
 }
 
-/// The protocol of Redis, with length-prefixed texts.
+/// The protocol of Redis, with length-prefixed strings.
 pub struct Redis(pub RequestKind);
 
 impl Protocol for Redis {
@@ -131,7 +131,7 @@ impl Protocol for Floor {
     }
 }
 
-/// The protocol of ZooKeeper: a length, then numbers and length-prefixed texts, all big-endian.
+/// The protocol of ZooKeeper: a length, then numbers and length-prefixed strings, all big-endian.
 pub struct ZooKeeper(pub RequestKind);
 
 mod opcode {
@@ -170,7 +170,7 @@ impl Protocol for ZooKeeper {
     fn handshake(&self) -> Vec<u8> {
         let mut connect = vec![0; 4 + 8];
         connect.extend(SESSION_TIMEOUT_MS.to_be_bytes());
-        // No session to resume, with an empty password.
+        // An empty session id and password: there is no session to resume.
         connect.extend([0; 8]);
         connect.extend(16_i32.to_be_bytes());
         connect.extend([0; 16]);

@@ -1,8 +1,8 @@
 //! The rules for locks and leases. After a run, they compare the records of clients with the changes of the store.
 //!
-//! Clients and watches use one clock. A client relies on a lock or a lease by that clock, so these guarantees hold only
-//! while the clocks of the members run at the same rate. Timing checks skip records that overlap a clock fault. The
-//! rules for fencing tokens need no clock and always hold.
+//! Clients and watches use one clock. A client uses that clock to decide how long a lock or a lease is valid, so these
+//! guarantees hold only while the clocks of the members run at the same rate. Timing checks skip records that overlap a
+//! clock fault. The rules for fencing tokens need no clock and always hold.
 
 use iosdb_checker::history::LeftOut;
 use iosdb_client::Change;
@@ -24,7 +24,7 @@ const EXPIRY_DELAY_MAX: Span = Span::secs(10);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockHold {
     pub token: Revision,
-    /// The client has relied on the lock from here to [`LockHold::until`].
+    /// The client relied on the lock from this time to [`LockHold::until`].
     pub from: Time,
     pub until: Time,
 }
@@ -62,7 +62,7 @@ pub struct WatchedChanges {
     pub arrived: Vec<Time>,
 }
 
-/// A fault, from its beginning until the cluster had recovered.
+/// The time from the start of a fault until the cluster had recovered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FaultWindow {
     pub from: Time,
@@ -70,7 +70,7 @@ pub struct FaultWindow {
     pub is_clock_fault: bool,
 }
 
-/// The numbers of records, for the report.
+/// Counts of lock holds, refused writes and leases, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClaimCounts {
     /// How many times a client got the lock.
@@ -156,7 +156,7 @@ fn has_clock_fault(fault_windows: &[FaultWindow], from: Time, until: Time) -> bo
     fault_windows.iter().any(|fault| fault.is_clock_fault && fault.from <= until && from <= fault.until)
 }
 
-/// Each write with a fencing token must take effect while its writer is the first in the queue.
+/// Each write with a fencing token must take effect while its writer is first in the lock's queue.
 fn check_tokens(changes: &[Change]) -> Result<(), String> {
     let mut queue: BTreeMap<&[u8], Revision> = BTreeMap::new();
     for change in changes {

@@ -77,8 +77,8 @@ impl Claims {
         self.threads.iter().any(JoinHandle::is_finished)
     }
 
-    /// Ends the clients, and returns what they have recorded, or a violation that they have seen. Unless `abandoned` is
-    /// set, waits until all their locks and leases have ended.
+    /// Stops the clients, and returns their records, or a violation that one of them saw. Unless `abandoned` is set,
+    /// waits until all their locks and leases have ended.
     pub fn finish(self, abandoned: bool) -> Result<ClaimRecords, String> {
         drop(self.stop_senders);
         let mut all = ClaimRecords::default();
@@ -113,7 +113,7 @@ fn await_cleanup(endpoints: &[String]) -> Result<(), String> {
     }
 }
 
-/// Returns the errors that faults cannot cause. All others are expected during faults, and become `None`.
+/// Passes on the errors that faults cannot cause. All other errors are expected during faults, and become `None`.
 fn ignore_transient<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
         Err(

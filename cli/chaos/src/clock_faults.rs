@@ -2,8 +2,8 @@
 //!
 //! The leader determines log time, so the member with the changed clock first becomes the leader. After a jump forward,
 //! either log time jumps too, or the leader steps down at once, because the other members or its disk appear to have
-//! been silent for the length of the jump. After a jump back, log time stops for a while, because the clock of a node
-//! never goes back.
+//! been silent for the length of the jump. After a jump back, log time stops for a while, because a node never lets its
+//! own time go back.
 
 use crate::{
     outcome::{FaultOutcome, RunError, failed},
@@ -52,7 +52,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.await_recovery()?;
     let (mut jumps, mut seen) = (Vec::new(), 0);
     for _ in 0..JUMPS {
-        // After the last jump the member may have stepped down.
+        // After the previous jump the member may have stepped down.
         let leads = make_leader(cluster, id)?;
         let (before, stepped_down) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
         let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
@@ -98,7 +98,7 @@ fn log_time(cluster: &TestCluster, id: u8) -> Option<Time> {
     cluster.members.get(id).status().filter(|status| status.role == Role::Leader).map(|status| status.log_time)
 }
 
-/// Transfers the leadership to a member; returns false if it does not succeed in time.
+/// Transfers the leadership to a member; returns false if the transfer does not succeed in time.
 fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
     cluster.wait_until(TRANSFER_TIMEOUT.times(2), |cluster| match cluster.members.leader() {
         Some(leader) if leader == id => true,

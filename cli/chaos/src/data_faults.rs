@@ -43,7 +43,7 @@ pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     }
 }
 
-/// Flips one bit of a random byte that is not zero; returns false if the random file has no such byte.
+/// Flips one bit of a random byte that is not zero; returns false if the randomly chosen file has no such byte.
 fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
     let mut files = files_of(&data.join("log"))?;
     files.extend(files_of(&data.join("snap"))?);
@@ -59,7 +59,7 @@ fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
     Ok(true)
 }
 
-/// Deletes one of a member's log segments that holds records which are still needed.
+/// Deletes a log segment whose records the member still needs.
 pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     cluster.stop(id)?;
@@ -75,7 +75,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
             proof = Some(format!("n{id}, {name} removed: {problem}"));
             break;
         }
-        // The segment is not needed.
+        // The member does not need this segment, so restore it and try the next one.
         fs::write(&segment, bytes).map_err(|error| failed("put a segment back", error))?;
     }
     restart_damaged(cluster, id)?;
@@ -85,7 +85,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     }
 }
 
-/// Starts a damaged member. It must serve again, and report missing records in its log.
+/// Starts a damaged member. It must serve again, and report missing records in its process log.
 fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     let damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
@@ -131,8 +131,8 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("n{id}: {reason}"))
 }
 
-/// Starts a member without its directory, with an empty one, and with a newly formatted one. It must refuse all three.
-/// Then restores its directory.
+/// Starts a member without its directory, with an empty one, and with a newly formatted one. The member must exit with
+/// an error in all three cases. Afterwards its directory is restored.
 pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
@@ -150,7 +150,7 @@ pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("n{id}: {reason}"))
 }
 
-/// Starts a member without data, which must exit with a usage error.
+/// Starts a member that has no data. The member must exit with a usage error.
 fn expect_usage_error(cluster: &mut TestCluster, id: u8, why: &str) -> Result<(), RunError> {
     expect_exit(cluster, id, Exit::Usage, why).map(drop)
 }

@@ -22,7 +22,7 @@ use std::{
 const FREE_SPACE: u64 = 6 << 20;
 /// Sizes of the writes that fill the disk. The last ones are small, so that not one byte stays free.
 const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
-/// Timeout for the member to need new disk space.
+/// Timeout for the member to run out of disk space and report it.
 const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 /// Shortest and longest time that the disk stays full after the member has reported it.
 const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
@@ -79,7 +79,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.start(id)?;
     let outcome = fill(cluster, id, &mount_point.join("filler"));
     if outcome.is_err() {
-        // The small disk disappears, so its data is kept elsewhere for the analysis.
+        // The small disk will be unmounted, so copy its data elsewhere for later analysis.
         let kept = cluster.members.root().join(format!("n{id}-full"));
         copy_directory(&data, &kept)?;
     }
@@ -104,7 +104,7 @@ fn fill(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>
     cluster.await_recovery()?;
     let mut file = File::create(filler).map_err(|error| failed("fill a disk", error))?;
     for size in CHUNK_SIZES {
-        // Writes until the disk is full, which is an error.
+        // Write until a write fails because the disk is full.
         while file.write_all(&vec![b'x'; size]).is_ok() {}
     }
     let is_logged =
@@ -138,7 +138,7 @@ impl Strace {
             Err(error) => return Ok(Err(format!("strace cannot be run: {error}"))),
         };
         let mut strace = Self { child, trace };
-        // Either strace exits soon, or it sees system calls, because the member is under load.
+        // The member is under load, so strace soon sees system calls, unless it cannot attach and exits.
         let is_settled = cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
         if strace.injections() > 0 || !is_settled {
             return Ok(Ok(strace));

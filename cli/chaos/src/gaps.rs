@@ -1,8 +1,8 @@
-//! The longest time without an answer to any client.
+//! Measures the longest time in which no client got an answer.
 
 use iosdb_core::{Span, Time};
 
-/// Tracks the time between consecutive answers of all clients together.
+/// Tracks the time between consecutive answers, regardless of which client received them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Gaps {
     last: Option<Time>,

@@ -43,7 +43,7 @@ const INTERVAL_MIN: Span = Span::millis(8);
 /// Operation timeouts. Some are short, so that the history has operations with an unknown outcome.
 const TIMEOUT: Span = Span::secs(5);
 const SHORT_TIMEOUT: Span = Span::millis(300);
-/// Timeout for checking that a key exists, after all faults.
+/// Timeout for the final check that a key exists.
 const LOOKUP_TIMEOUT: Span = Span::secs(60);
 
 /// Operations by outcome.
@@ -101,7 +101,7 @@ pub struct Observations {
     pub counts: Counts,
     /// The longest time without an answer, and the time when it ended.
     pub longest_gap: (Span, Time),
-    /// The changes that every watch received, or the violation that the watches show.
+    /// The changes that every watch received, or a violation found by comparing the watches.
     pub watched: Result<WatchedChanges, String>,
     /// What the clients with locks and leases have recorded, or the violation that they have seen.
     pub claimed: Result<ClaimRecords, String>,
@@ -234,7 +234,8 @@ impl Worker {
         while !self.shared.stop.load(Ordering::Acquire) && self.count < operations_max {
             let next = self.clock.now() + interval;
             self.run_operation()?;
-            // Nothing is ever sent: this waits for the next operation, or until the sender is dropped.
+            // Nothing is ever sent on this channel: this sleeps until the next operation is due, or until the sender is
+            // dropped.
             let _ = stop_signal.recv_timeout(until(self.clock.now(), next));
         }
         // The sender is dropped after the last fault. A client that has finished early waits here until then.

@@ -14,12 +14,12 @@ use iosdb_harness::MemberProcess;
 use iosdb_server::Directory;
 use std::fs;
 
-/// Shortest and longest time that the member is down. For one heartbeat interval after a member's disk disconnects, the
-/// others refuse a new disk for that member.
+/// Shortest and longest time that the member is down. For one heartbeat interval after losing their link to a member,
+/// the others refuse a new disk for that member.
 const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
-/// the new disk votes for this member.
+/// the new disk is this member's voting disk.
 pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
@@ -41,7 +41,8 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     took_effect(format!("{victim} lost disk {old}, and disk {new} votes instead"))
 }
 
-/// Waits until member `id` votes, and all members agree on its disk, which must differ from `lost`. Returns that disk.
+/// Waits until member `id` is a voter, and all members agree on its disk, which must differ from `lost`. Returns that
+/// disk.
 fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
     let (mut agreed, mut ended) = (None, None);
     let disk = if lost.is_some() { "a new disk" } else { "one disk" };
@@ -57,7 +58,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Re
     agreed.ok_or_else(|| RunError::Violation(ended.expect("one of the two ended the wait").to_string()))
 }
 
-/// The disk that votes for member `id`, as far as `member` knows; `None` if it does not answer.
+/// The voting disk of member `id`, as far as `member` knows; `None` if `member` does not answer.
 fn disk_of(member: &MemberProcess, id: u8) -> Option<DiskNonce> {
     match ask(member.client, &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
         ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),

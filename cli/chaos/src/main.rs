@@ -7,7 +7,7 @@
 //! ```
 //! Faults come one at a time. After each fault, clients must get answers again and every member must catch up and
 //! repair its data, both within a timeout; only then does the next fault begin. So there is never more damage at once
-//! than the cluster promises to survive. Every fault needs a proof that it took effect, or it does not count. At the
+//! than the cluster promises to survive. A fault counts only if there is evidence that it really took effect. At the
 //! end all acknowledged writes must exist, all members must have the same state, the history of the clients must be
 //! linearizable, all watches must have received the same changes exactly once, and locks and leases must have kept
 //! their guarantees.
@@ -15,7 +15,8 @@
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed repeats the faults
 //! but not the run. Only the simulator repeats a run exactly.
 //!
-//! Two subcommands measure instead: [`abuse`] adds badly behaved clients, and [`overload`] too many writes.
+//! Two subcommands run benchmarks instead of injecting faults: [`abuse`] adds badly behaved clients, and [`overload`]
+//! sends more writes than the cluster can handle.
 
 mod arguments;
 mod plan;
@@ -94,7 +95,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // The members are processes of this program, so they never run older code than the one under test.
+    // The members are processes of this program, so they always run the code under test, never an older build.
     if std::env::args_os().nth(1).is_some_and(|word| word == "serve" || word == "init") {
         return iosdb::main();
     }

@@ -1,4 +1,4 @@
-//! Network faults, injected by the relay. The relay's counters prove that they took effect.
+//! Network faults, injected by the relay. The relay's counters prove that a fault took effect.
 
 use crate::{
     outcome::{FaultOutcome, RunError},

@@ -1,4 +1,4 @@
-//! Faults of overload: a burst of large values, alone, over narrow links, or onto slow disks.
+//! Overload faults: a burst of large values is written without a bottleneck, over narrow links, or to slow disks.
 
 use crate::{
     claim_rules::BURST,
@@ -53,7 +53,7 @@ pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let rate = cluster.rng.random_range(BOTTLENECK);
     disks.limit(Some(rate))?;
     let written = write_burst(cluster, rate as usize);
-    // The members keep the library until their next start. Without a limit, it does nothing.
+    // The throttling library stays loaded until a member restarts, but does nothing without a limit.
     disks.limit(None)?;
     let (_, burst) = written?;
     match disks.throttled()? {

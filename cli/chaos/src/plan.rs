@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Faults(pub Vec<Fault>);
 
-/// A fault of real processes, networks, files, disks or clocks.
+/// A fault that is injected into real processes, networks, files, disks or clocks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fault {
     /// One process is killed with SIGKILL and restarted.
@@ -151,7 +151,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A plan of `cycles` cycles, or without end for `None`.
+    /// A plan with the given number of cycles, or an endless plan if `cycles` is `None`.
     pub fn new(faults: &Faults, cycles: Option<u32>) -> Self {
         Self { faults: faults.0.clone(), left: Vec::new(), cycles }
     }

@@ -40,7 +40,7 @@ pub fn kill_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     }
 }
 
-/// Pauses one member with SIGSTOP, and continues it.
+/// Pauses one member with SIGSTOP, and later resumes it.
 pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
@@ -56,7 +56,7 @@ pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 fn process_state(cluster: &TestCluster, id: u8) -> Option<char> {
     let pid = cluster.members.get(id).pid()?.as_raw_nonzero();
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The field before the state is a name in brackets, which may contain anything.
+    // The field before the state is the process name in parentheses, which may contain any character.
     stat.rsplit_once(") ")?.1.chars().next()
 }
 

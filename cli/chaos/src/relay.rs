@@ -7,12 +7,12 @@
 //! ```
 //! Each pair of members has one connection, and a link is one direction of it, with its own [`LinkConditions`]. A link
 //! delays bytes (in order, like TCP), limits the bandwidth, *holds* bytes back until the conditions change, or *drops*
-//! them. A connection cannot continue after dropped bytes: as soon as bytes may pass again it is closed, and the
-//! members connect anew.
+//! them. A connection cannot continue after dropped bytes: as soon as the link stops dropping, the connection is
+//! closed, and the members reconnect.
 //!
-//! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. Then the proxy stops reading, and TCP
-//! slows the sender down. With a bandwidth limit, the proxy reads no faster than the limit: like a real link, it
-//! buffers only a little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
+//! *Bounds.* Each direction of a connection queues at most [`QUEUE_MAX`] chunks. When the queue is full, the proxy
+//! stops reading, and TCP slows the sender down. With a bandwidth limit, the proxy reads no faster than the limit: like
+//! a real link, it buffers only a little ([`RECEIVE_BUFFER`]), and the rest waits at the sender.
 
 use iosdb_core::{Span, Time};
 use iosdb_net::clock::{Clock, until};
@@ -36,13 +36,13 @@ const CHUNK: usize = 16 << 10;
 const QUEUE_MAX: usize = 64;
 /// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
 const RECEIVE_BUFFER: usize = 64 << 10;
-/// A throttled link makes up for a late wake-up of its thread, by at most this much time.
+/// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
 const CATCH_UP: Span = Span::millis(2);
 /// Timeout for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
 /// for a paused process the kernel accepts it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The treatment of bytes on a link.
+/// What a link does with the bytes it receives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Delivery {
     #[default]
@@ -143,8 +143,8 @@ impl Link {
         drop(self.changed.wait_timeout_while(state, wait, |state| state.conditions.bytes_per_second.is_some()));
     }
 
-    /// The time when a chunk that arrives now may leave: never before `previous_due`, when the previous chunk may
-    /// leave.
+    /// The time at which a chunk that arrives now is due to be forwarded. It is never before `previous_due`, the due
+    /// time of the previous chunk.
     fn due(&self, now: Time, previous_due: Time) -> Time {
         let mut state = self.state();
         let LinkConditions { delay, jitter, .. } = state.conditions;

@@ -47,7 +47,7 @@ pub struct Report {
     /// The injected faults in order.
     pub rounds: Vec<FaultRecord>,
     pub counts: Counts,
-    /// The longest time without an answer that needs a quorum, and the time when it ended.
+    /// The longest time in which no request that needs a quorum was answered, and the time when it ended.
     pub longest_gap: (Span, Time),
     /// The longest time from the end of a fault until clients were answered again.
     pub longest_recovery: Span,
@@ -70,8 +70,8 @@ struct FaultSummary<'r> {
     last: &'r str,
 }
 
-/// Checks that a history is linearizable, and describes the result. An error means that it is not, or that this cannot
-/// be decided.
+/// Checks that a history is linearizable, and describes the result. An error means that the history is not
+/// linearizable, or that the checker cannot decide.
 pub fn check_history(history: &History) -> Result<String, String> {
     let operations = history.operations().len();
     match check(history) {
@@ -111,7 +111,7 @@ impl Report {
         self.rounds.iter().filter(|round| !matches!(round.outcome, FaultOutcome::Skipped(_))).count()
     }
 
-    /// The fault during or after which the longest time without an answer ended.
+    /// The last fault that began before the end of the longest gap between answers.
     fn gap_cause(&self) -> Option<Fault> {
         let ended = self.longest_gap.1;
         self.rounds.iter().rfind(|round| round.began <= ended).map(|round| round.fault)

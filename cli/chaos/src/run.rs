@@ -31,7 +31,7 @@ use std::{
 
 /// The file with the history of the clients: one event per line, in the format of `sim check`.
 const HISTORY: &str = "history.jsonl";
-/// Small segments and frequent snapshots, so that a short run uses many of both.
+/// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots.
 const SETTINGS: &str = "\
 [node]
 participant_read = true

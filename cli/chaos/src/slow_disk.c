@@ -34,7 +34,8 @@ __attribute__((constructor)) static void start(void) {
     close(file);
 }
 
-// Waits until the disk has had time for `written` bytes. Sockets and the log on stderr are not on that disk.
+// Waits for the time that the slow disk needs to write `written` bytes. Sockets and the log on stderr are not on that
+// disk.
 static ssize_t throttle(int file, ssize_t written) {
     uint64_t rate = control->bytes_per_second;
     struct stat status;

@@ -2,7 +2,7 @@
 //! limiter.
 //!
 //! The kernel's own limit needs root and a block device. `strace` delays every call alike, whatever its length. So the
-//! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process, which holds two
+//! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process. The file holds two
 //! numbers of 8 bytes: the limit in bytes per second, and the bytes that were written under a limit.
 
 use iosdb::{exit::CommandError, temp_dir};
@@ -26,7 +26,7 @@ pub struct SlowDisks {
 
 impl SlowDisks {
     /// Compiles the library into a new directory in `parent`, because members may still have mapped the files of an
-    /// earlier call. The error says what is missing.
+    /// earlier call. An error names the missing prerequisite.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());

@@ -29,7 +29,7 @@ pub const RECOVERY_TIMEOUT: Span = Span::secs(60);
 /// After this many answers the cluster counts as available again.
 const ANSWERS_MIN: u64 = 20;
 
-/// The state that all faults work with.
+/// The state that all fault injectors share.
 #[derive(Debug)]
 pub struct TestCluster {
     pub members: LocalCluster,
@@ -104,7 +104,7 @@ impl TestCluster {
         Err(RunError::Violation(format!("not within {timeout}: {condition}")))
     }
 
-    /// Picks a member at random. In half of the cases it is the leader, if there is one.
+    /// Picks a member at random. With probability 1/2 the leader is picked directly, if there is one.
     pub fn pick_member(&mut self) -> u8 {
         let leader = self.members.leader().filter(|_| self.rng.random_bool(0.5));
         leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))

@@ -1,4 +1,4 @@
-//! Clients that watch all keys from the first revision on, one for each member, while faults are injected.
+//! One client per member watches all keys, starting at the first revision, while faults are injected.
 //!
 //! At the end they must have seen the same changes in the same order, including every acknowledged write exactly once.
 
@@ -56,8 +56,8 @@ impl Watchers {
         Ok(Self { results, endpoints: endpoints.to_vec() })
     }
 
-    /// Ends the watches, and returns the changes, or the violation that they show. `kept` are the keys that were
-    /// written exactly once with an acknowledged put.
+    /// Ends the watches, and returns the changes, or a violation found in them. `kept` are the keys that were written
+    /// exactly once with an acknowledged put.
     pub fn finish(self, kept: &[String], abandoned: bool) -> Result<WatchedChanges, String> {
         let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
         let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;

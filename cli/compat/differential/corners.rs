@@ -1,5 +1,5 @@
-//! Edge cases that random requests miss: a new store, values around each limit, TTLs, and large revisions. Each listed
-//! difference occurs here, for any seed.
+//! Edge cases that random requests miss: a new store, values around each limit, TTLs, and large revisions. These cases
+//! trigger each difference that `docs/etcd.md` lists, whatever the seed.
 
 use super::{
     Comparison, GRANT, PUT, RANGE, TXN, all_keys,
@@ -163,7 +163,8 @@ impl Comparison {
         self.beyond_limit("size of a transaction", &wide(14));
     }
 
-    /// Tests a revision whose previous entries are several times larger than the store's limit for one reply.
+    /// Tests a revision whose previous key-value pairs (`prev_kv`) are several times larger than the store's limit for
+    /// one reply.
     pub fn large_revision(&mut self) {
         self.barrier();
         self.watches.clone().into_iter().filter(|id| *id != 0).for_each(|id| self.cancel_watch(id));

@@ -86,7 +86,7 @@ impl Generator {
         self.pick(&LEASES)
     }
 
-    /// A revision at either end of the history, within it, or far outside it.
+    /// Draws a revision at either end of the history, within it, or far outside it.
     pub fn revision(&mut self) -> i64 {
         match self.below(10) {
             0 => self.pick(&CORNERS),

@@ -74,7 +74,7 @@ macro_rules! have_headers {
 have_headers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
 have_headers!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 
-/// Reduces the cluster id, member id and term to whether they are set.
+/// Replaces the cluster id, member id and term with 1 if they are set, so that the two servers can be compared.
 fn without_identity(header: &mut Option<ResponseHeader>) {
     if let Some(ResponseHeader { cluster_id, member_id, raft_term, .. }) = header {
         [cluster_id, member_id, raft_term].into_iter().for_each(|number| *number = (*number).min(1));
@@ -131,7 +131,7 @@ impl Comparison {
         etcd.is_ok()
     }
 
-    // ---- Calls with listed differences. The differing part of the answer of Ios is normalized.
+    // ---- Calls with listed differences. The part of Ios's answer that differs is normalized.
 
     fn set(&mut self, key: &str, value: &str, lease: i64) {
         self.put(&PutRequest {
@@ -215,7 +215,8 @@ impl Comparison {
         }
     }
 
-    /// Compacts both servers. No events may be in flight, because etcd would lose their previous entries.
+    /// Compacts both servers. No events may be in flight, because etcd would lose their previous key-value pairs
+    /// (`prev_kv`).
     fn compact(&mut self, revision: i64) {
         let request = CompactionRequest { revision, physical: true };
         if self.equal::<CompactionResponse>("KV/Compact", &request) {
@@ -313,7 +314,7 @@ impl Comparison {
     }
 }
 
-/// Fails unless `etcd` is the release that the list of differences is about.
+/// Fails unless `etcd` is the release that the list of differences describes.
 fn require_etcd_3_5() {
     let version = require(tool("etcd").arg("--version"));
     let patch = version.lines().next().and_then(|line| line.strip_prefix("etcd Version: 3.5.")?.parse::<u32>().ok());

@@ -29,7 +29,7 @@ pub struct Stream {
     events: BTreeMap<i64, (Vec<Event>, usize)>,
     /// The revision that each open watch has reported as its progress.
     reached: BTreeMap<i64, i64>,
-    /// The revision of the last answer to a request for progress.
+    /// The revision in the last response to a progress request.
     pub progress: i64,
     /// Number of progress notifications for single watches.
     pub notices: usize,
@@ -126,8 +126,8 @@ impl Comparison {
         self.latest_start = self.latest_start.max(start);
     }
 
-    /// Cancels a watch, which must have no events in flight. An unknown id gets no answer, which the next barrier
-    /// checks.
+    /// Cancels a watch, which must have no events in flight. A request with an unknown id gets no answer; the next
+    /// barrier checks that.
     pub fn cancel_watch(&mut self, watch_id: i64) {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
@@ -145,7 +145,7 @@ impl Comparison {
         }
         let revision = self.generator.revision;
         for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {
-            // Etcd drops a request for progress while a watch catches up.
+            // Etcd drops a progress request while a watch catches up, so the request is repeated.
             let mut ask_at = Instant::now();
             stream.wait(server, "progress", |stream| {
                 if Instant::now() >= ask_at {

@@ -1,5 +1,5 @@
-// Package integration runs etcd's own tests against any server. It stands in for etcd's cluster in one process: each test
-// gets a new cluster of processes, which the program $SERVER starts.
+// Package integration runs etcd's own tests against any server. It replaces etcd's in-process cluster: each test gets a
+// new cluster of separate processes, which the program $SERVER starts.
 package integration
 
 import (
@@ -72,7 +72,8 @@ type cluster struct {
 	Members []*member
 	cfg     *ClusterConfig
 	dir     string
-	// The ports of each member that the cluster ever had, as `$SERVER` takes them. Empty after its removal.
+	// The ports of each member that the cluster ever had, in the format that `$SERVER` expects. The entry of a removed
+	// member is empty.
 	ports []string
 }
 
@@ -95,7 +96,8 @@ type grpcAPI struct {
 
 var lastPort = 10000 + os.Getpid()*64%20000
 
-// port returns a free port below the ephemeral ones, which a client could take before the server does.
+// port returns a free port below the ephemeral range, because a client could take an ephemeral port before the server
+// binds it.
 func port() int {
 	for {
 		lastPort++
@@ -187,7 +189,7 @@ func NewClusterV3(t testing.TB, cfg *ClusterConfig) *ClusterV3 {
 	return c
 }
 
-// call gives a new client of a member to `use`.
+// call creates a client for the member and passes it to `use`.
 func (m *member) call(use func(context.Context, *clientv3.Client) error) error {
 	client, err := NewClientV3(m)
 	if err != nil {
@@ -199,7 +201,7 @@ func (m *member) call(use func(context.Context, *clientv3.Client) error) error {
 	return use(ctx, client)
 }
 
-// retry repeats a call until it succeeds, for 30 seconds.
+// retry repeats a call until it succeeds, for at most 30 seconds.
 func (m *member) retry(t testing.TB, use func(context.Context, *clientv3.Client) error) {
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(10 * tickDuration) {
 		if err := m.call(use); err == nil {
@@ -210,7 +212,7 @@ func (m *member) retry(t testing.TB, use func(context.Context, *clientv3.Client)
 	}
 }
 
-// addMember starts a member before it is added to Ios, and after it is added to etcd. Each demands that order.
+// addMember starts and adds a member. Ios requires that the member is started first, etcd that it is added first.
 func (c *cluster) addMember(t testing.TB, isLearner bool) {
 	old, m := c.Members[0], c.newMember()
 	m.args = append(m.args, "--initial-cluster-state=existing")
@@ -277,7 +279,7 @@ func (c *cluster) removeMember(t testing.TB, id uint64) error {
 	return err
 }
 
-// clusterMustProgress writes a key, and reads it at every member. The original does that by version 2 of the protocol.
+// clusterMustProgress writes a key, and reads it at every member. The original helper in etcd uses the v2 API for that.
 func clusterMustProgress(t testing.TB, members []*member) {
 	key := fmt.Sprint("foo", rand.Int())
 	members[0].retry(t, func(ctx context.Context, client *clientv3.Client) error {
@@ -295,7 +297,7 @@ func clusterMustProgress(t testing.TB, members []*member) {
 	}
 }
 
-// remote stands in for the server in the same process, as far as calls can do that.
+// remote replaces etcd's in-process server object, as far as that is possible with RPCs.
 type remote struct{ m *member }
 
 func (s remote) ID() types.ID { return s.m.ID() }
@@ -359,7 +361,7 @@ func (m *member) DropConnections() {
 	exec.Command("ss", "-K", "sport", "=", fmt.Sprint(m.port)).Run()
 }
 
-// The metrics of Ios that stand for those of etcd.
+// Maps etcd's metric names to the equivalent metrics of Ios.
 var metrics = map[string]string{
 	"etcd_debugging_mvcc_watcher_total":          "ios_etcd_watches",
 	"etcd_debugging_mvcc_db_total_size_in_bytes": "ios_state_bytes",

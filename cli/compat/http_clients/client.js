@@ -3,7 +3,7 @@ const fs = require("fs"), tls = require("tls");
 const [method, url, body, ...files] = process.argv.slice(2);
 const [ca, cert, key] = files.map((file) => fs.readFileSync(file));
 
-// Without a further package, fetch has no option for certificates.
+// Without an extra package, fetch has no option for certificates.
 const connect = tls.connect;
 tls.connect = (options) => connect({ ...options, ca, cert, key });
 

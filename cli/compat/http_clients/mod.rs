@@ -1,4 +1,4 @@
-//! Stock clients of HTTP get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
+//! Standard HTTP clients get the same answers with TLS as without it. With TLS, most of them choose HTTP/2.
 
 use crate::{
     fixture::{Cluster, assert_success, certificates::write_certificates, eventually, http::get},
@@ -35,12 +35,13 @@ const WITHOUT_QUORUM: [(&str, &str, &str, u16); 3] =
 #[derive(PartialEq, Debug)]
 struct Answer {
     status: u16,
-    /// The headers, except `Date` and those of the connection.
+    /// The headers, except `Date` and the connection-specific headers.
     headers: BTreeMap<String, String>,
     body: String,
 }
 
-/// A program with its first arguments, the URL of a member, and the version of HTTP that it must choose.
+/// An HTTP client: a program with its first arguments, the URL of a member, and the HTTP version that the program must
+/// negotiate.
 #[derive(Debug)]
 struct Client {
     program: Vec<String>,
@@ -87,7 +88,7 @@ impl Client {
     }
 }
 
-/// Two members with TLS, and the files for their clients.
+/// Starts two members with TLS. Returns the cluster and the certificate files for its clients.
 fn start(has_client_ca: bool) -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::prepare(2, "");
     write_certificates(cluster.root.path(), cluster.addresses.iter().map(ToString::to_string).collect());
@@ -121,7 +122,7 @@ fn clients(cluster: &Cluster, files: &[String]) -> Vec<Client> {
     clients
 }
 
-/// Checks that every client gets the answers of the first one.
+/// Checks that every client gets the same answers as the first one.
 fn compare(clients: &[Client], requests: &[(&str, &str, &str, u16)]) {
     for (method, path, body, status) in requests {
         for client in &clients[1..] {

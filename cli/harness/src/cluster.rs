@@ -17,7 +17,8 @@ use std::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Dropping it kills the members and leaves their files: `ios.toml`, and `n0` and `n0.log` for the first member.
+/// A cluster of local processes. Dropping it kills the members but keeps their files: `ios.toml`, and a data directory
+/// and a log for each member, such as `n0` and `n0.log`.
 #[derive(Debug)]
 pub struct LocalCluster {
     program: PathBuf,

@@ -118,7 +118,7 @@ impl MemberProcess {
         self.stop()
     }
 
-    /// `None` if the member does not run or does not answer.
+    /// The member's status, or `None` if it is not running or does not answer.
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
         ask_status(self.client, STATUS_TIMEOUT).ok()

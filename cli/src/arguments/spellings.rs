@@ -15,8 +15,8 @@ use std::{
 
 /// Patterns of commands, and the same command in Ios. The first pattern that matches the start of a command wins.
 ///
-/// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word but an option, and is
-/// carried over. `PREFIX*` matches a glob that stands for a prefix.
+/// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word except an option, and is
+/// copied into the translation. `PREFIX*` matches a glob that stands for a prefix.
 const TRANSLATIONS: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("endpoint status", "status"),
@@ -53,8 +53,8 @@ const USE_ENDPOINTS: &str = "to name a member: ios --endpoints HOST:PORT COMMAND
 const USE_LOCK: &str = "to hold a lock that expires if its holder disappears: ios lock NAME --try -- COMMAND";
 const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or ios txn 'delete A; delete B'";
 
-/// Patterns of commands that Ios lacks, and what to do instead. A translation of at least as many words takes
-/// precedence.
+/// Patterns of commands that Ios lacks, and what to do instead. A matching translation takes precedence if its pattern
+/// has at least as many words.
 const ADVICE: &[(&str, &str)] = &[
     // Commands of etcdctl.
     ("alarm", "an alarm ends by itself with its cause. To see all problems and their remedies: ios doctor"),
@@ -101,7 +101,8 @@ const ADVICE: &[(&str, &str)] = &[
     ("bench overload", "that is ios-chaos overload: cargo run --release -p iosdb-chaos -- overload"),
 ];
 
-/// Commands, an `etcdctl` option, and its Ios equivalent. `None` means that the behaviour is the default in Ios.
+/// Each row has the commands that it applies to, an `etcdctl` option, and the Ios equivalent. `None` means that Ios
+/// behaves that way by default.
 const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     ("put", "--ignore-lease", Some("--lease=keep")),
     // This is not a `clap` alias, because `clap` would then suggest it for words that are only data, such as
@@ -114,7 +115,7 @@ const OPTION_TRANSLATIONS: &[(&str, &str, Option<&str>)] = &[
     (ANY, "--debug", Some("--log=debug")),
 ];
 
-/// Commands, options that they lack, and what to do instead.
+/// Each row has the commands that it applies to, options that those commands lack, and what to do instead.
 const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("get|ls", "--order|--sort-by", "Ios lists in the order of the keys. To sort otherwise: ios ls -o json | jq"),
     ("put", "--prev-kv", "to see the previous value: ios txn 'get KEY; put KEY VALUE'"),
@@ -140,7 +141,7 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
 
 const TXN_USAGE: &str = "the transaction is one argument: ios txn 'if version(A) = 0 then put A 1 else get A'";
 
-/// Commands whose arguments differ in other programs, and advice for when they get too many or too few.
+/// Commands that take different arguments in other programs, with advice to show if the number of arguments is wrong.
 const ARGUMENT_ADVICE: &[(&str, &str)] = &[
     ("put", "put a value with spaces in quotes. To read it from standard input: ios put KEY --file -"),
     ("delete", USE_PREFIX),
@@ -212,7 +213,7 @@ fn command_name<'c>(root: &'c Command, line: &[OsString]) -> &'c str {
     line.get(command_position(root, line)).and_then(|word| root.find_subcommand(word)).map_or("", Command::get_name)
 }
 
-/// Whether a word begins a command that is translated, or that has advice.
+/// Whether `word` is the first word of a pattern in `TRANSLATIONS` or `ADVICE`.
 pub fn is_listed(word: &[u8]) -> bool {
     TRANSLATIONS.iter().chain(ADVICE).any(|(pattern, _)| is_among(word, pattern.split(' ').next().unwrap_or_default()))
 }

@@ -28,7 +28,8 @@ const CHUNK_BYTES: usize = 1 << 18;
 /// Length of a date in the name of a file, such as `20261222T134006Z`.
 const DATE_LENGTH: usize = 16;
 
-/// Writes a backup of a state that is not in a member's snapshot. `origin` is the cluster and one of its members.
+/// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup names `cluster` and
+/// `member` as its origin.
 pub fn write(
     target: &Target,
     (cluster, member): (ClusterId, NodeId),
@@ -93,7 +94,7 @@ pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
 }
 
 /// Deletes the oldest backups of a series, so that `keep` remain, counting the new backup `written`. Files with a later
-/// date do not count: a wrong clock must not make the new backup look like the oldest.
+/// date are neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
 pub fn delete_oldest(path: &Path, written: &Path, keep: usize) -> Result<(), CommandError> {
     let directory = directory_of(path);
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);

@@ -1,9 +1,9 @@
 //! `ios backup` copies the state of a running cluster to a file, `ios restore` bootstraps a new cluster from it.
 //!
 //! A backup holds every write that was acknowledged before the command began: the command reads the current revision as
-//! any linearizable read does, then asks a member that has reached it for a snapshot. It prefers followers, to keep
-//! load off the leader. If the member fails during the copy, the command retries with another member, unless the target
-//! is a stream.
+//! any linearizable read does, then asks a member that has reached that revision for a snapshot. It prefers followers,
+//! to keep load off the leader. If the member fails during the copy, the command retries with another member, unless
+//! the target is a stream.
 
 pub mod arguments;
 pub mod file;
@@ -85,7 +85,7 @@ fn take_backup(global: &Global, arguments: &Backup, path: &Path) -> Result<(), C
     let series = path;
     let path = &if is_series { dated(series, &utc(unix_ns())) } else { path.to_owned() };
     if is_series {
-        // A series writes only to names with a date, so any regular file may exist under the undated name.
+        // A series writes only to names with a date, so a regular file under the undated name does no harm.
         if !series.is_file() && !matches!(Target::of(series)?, Target::File(_)) {
             let message = "--every and --keep write files with a date in the name. Name a file, not a stream";
             return Err(CommandError::new(Exit::Usage, message));
@@ -188,8 +188,8 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-/// Copies the snapshot of `source` to `target`. `unused` holds a writer that has written nothing yet; if it is empty,
-/// the target is opened again.
+/// Copies the snapshot of `source` to `target`. Uses the fresh writer in `unused` if there is one, and otherwise opens
+/// the target again.
 fn copy_from(
     cluster: ClusterId,
     source: &Source,

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub struct SnapshotCopy {
     connection: DirectConnection,
-    /// The timeout, which restarts on any progress.
+    /// The timeout, which restarts whenever the copy makes progress.
     timeout: Span,
     snapshot: DurableSnapshot,
     /// Number of blocks that have arrived, and the checksum over them.

@@ -47,7 +47,7 @@ impl Target {
             Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
                 Ok(Self::Stream(path.to_owned()))
             }
-            // An empty file may be overwritten, because it may come from `mktemp`.
+            // An empty file is safe to overwrite; `mktemp` creates such files.
             Some(found) if !found.is_file() || found.len() > 0 && read_head(path).is_none() => {
                 invalid("exists and is not a backup. Choose another name".to_owned())
             }
@@ -103,7 +103,7 @@ impl Writer {
         let (file, path, unfinished) = match target {
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
             Target::Stream(path) => {
-                // Only an open device tells whether it is a terminal.
+                // A device must be open before it can be tested for being a terminal.
                 let file = File::options().write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed()).open(path);
                 if file.as_ref().is_ok_and(File::is_terminal) {
                     return Err(terminal_error(path));
@@ -156,8 +156,8 @@ impl Writer {
     }
 }
 
-/// Removes the unfinished files of this backup or its series that killed commands have left behind. A command that is
-/// still running holds a lock on its file.
+/// Removes unfinished files that killed commands left behind for this backup or its series. A command that is still
+/// running holds a lock on its file, so that file is kept.
 pub fn remove_abandoned(path: &Path) {
     let is_unfinished = |name: &str| {
         name.strip_suffix(".part").and_then(|name| name.rsplit_once('.')).is_some_and(|(name, pid)| {

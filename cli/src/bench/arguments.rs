@@ -103,7 +103,7 @@ pub struct BenchSweep {
     pub load: Load,
 }
 
-// An option that is not given has the value of the workload file, or else the default of its help text.
+// An omitted option takes its value from the workload file, or else has the default shown in its help text.
 #[derive(Args, Clone, Debug)]
 pub struct Load {
     /// Workload file; its section config sets reads, interval, keys, keySize, valueSize and requests

@@ -21,7 +21,7 @@ use std::{
 
 /// The number of sessions, and of connections, that this client opens.
 const CONNECTIONS: usize = 10;
-/// Leases are refreshed in this interval, and live twice as long.
+/// Leases are refreshed at this interval. Their TTL is twice as long.
 const REFRESH_INTERVAL: Span = Span::secs(3);
 /// The number of leases in one refresh request.
 const REFRESH_BATCH: usize = 1000;
@@ -90,7 +90,7 @@ impl BackgroundClient {
 /// A write of the watched key.
 struct Write {
     answered: Time,
-    /// Number of watches that have reported it.
+    /// The number of watches that have reported this write.
     reported: u32,
 }
 
@@ -102,7 +102,7 @@ struct Worker {
     writes: BTreeMap<Revision, Write>,
     /// The number of events, by revision, that arrived before the answer to their write.
     early: BTreeMap<Revision, u32>,
-    /// Writes of the watched key that are not answered.
+    /// Writes of the watched key that are still waiting for an answer.
     writing: BTreeSet<OperationId>,
     event_latency: Histogram<u64>,
 }

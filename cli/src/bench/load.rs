@@ -8,8 +8,8 @@
 //! that second show it, not only the few that were in flight: there is no coordinated omission.
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
-//! Throughput counts requests that succeed within the window. If the window is a fixed time, these include requests
-//! that were due before it, which make up for those that succeed after it.
+//! Throughput counts requests that succeed within the window. If the window has a fixed length, throughput includes
+//! requests that were due before the window; they make up for the requests that succeed after it.
 
 use super::{
     cpu::{CpuTime, Servers},
@@ -29,7 +29,7 @@ use iosdb_core::{
 use iosdb_net::clock::unix_ns;
 use std::collections::VecDeque;
 
-/// Clients per session. A session allows twice as many writes in flight, so that a late one does not block the others.
+/// Clients per session. A session allows twice this many writes in flight, so one slow write does not block the others.
 const CLIENTS_PER_SESSION: u32 = 32;
 /// Timeout for closing the sessions at the end.
 const CLOSE_TIMEOUT: Span = Span::millis(500);
@@ -48,7 +48,7 @@ pub struct Plan {
     pub read: ReadMode,
     /// The timeout of each request.
     pub timeout: Span,
-    /// The addresses of the members for clients.
+    /// The client addresses of the members.
     pub endpoints: Vec<String>,
     pub client: ClientOptions,
 }
@@ -81,8 +81,9 @@ pub fn run(
 
 /// Opens all sessions, and writes every key if the workload has reads.
 ///
-/// A client that only reads stays with its first member, which is random, as long as that member serves its reads. With
-/// its first write it would switch to the leader. So for a workload without writes, a separate client writes the keys.
+/// A client that only reads stays with the member that it first picked at random, as long as that member serves its
+/// reads. Its first write would move it to the leader. So for a workload without writes, a separate client writes the
+/// keys.
 fn prepare(plan: &Plan, requests: &mut RequestGenerator) -> Result<Driver, CommandError> {
     let sessions = u64::from(plan.sessions().0);
     let mut driver = driver(plan)?;
@@ -336,8 +337,8 @@ struct PendingRequest {
     number: Option<u64>,
 }
 
-/// The requests in flight, in a queue that starts at operation `first`. Operations have consecutive numbers and end in
-/// about that order, so the queue stays short.
+/// The requests in flight, in a queue that starts at operation `first`. Operations have consecutive numbers and finish
+/// in roughly that order, so the queue stays short.
 #[derive(Default)]
 struct PendingRequests {
     first: u64,

@@ -8,7 +8,8 @@ use iosdb_core::{Span, client::Outcome};
 /// The measured requests of one run. Only successful requests count for latency and throughput.
 pub struct Measurement {
     pub clients: u32,
-    /// The length of the measurement window, which excludes the warm-up. Below, "the window" means this one.
+    /// The length of the measurement window, which excludes the warm-up. Below, "the window" means the measurement
+    /// window.
     pub window: Span,
     /// Latencies in nanoseconds of successful writes that were due in the window.
     pub puts: Histogram<u64>,

@@ -16,7 +16,7 @@ pub fn take_baseline(pids: &BTreeSet<u32>) -> Baseline {
 }
 
 impl Baseline {
-    /// The difference between peak and baseline for each process, in bytes and ascending order.
+    /// How far the peak of each process exceeds its baseline, in bytes. Sorted in ascending order.
     pub fn growth(&self) -> Vec<u64> {
         let grown = self.0.iter().filter_map(|(pid, bytes)| Some(read(*pid, "VmHWM:")?.saturating_sub(*bytes)));
         let mut grown: Vec<u64> = grown.collect();

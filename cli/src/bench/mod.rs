@@ -167,7 +167,7 @@ fn progress_bar(clients: u32) -> ProgressBar {
     bar.with_message(format!("{clients} {}", if clients == 1 { "client" } else { "clients" }))
 }
 
-/// Fails if a run had no successful request, because it has measured nothing.
+/// Fails if a run had no successful request, because such a run has measured nothing.
 fn verdict(runs: &[(Plan, Measurement)]) -> Result<Exit, CommandError> {
     match runs.iter().find(|(_, measured)| measured.done() == 0) {
         Some((plan, _)) => {

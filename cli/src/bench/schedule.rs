@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 
 /// The times at which requests are due, and the idle clients that can send them.
 pub enum Schedule {
-    /// `free` has the time of the next request of each idle client, earliest first.
+    /// A closed loop. `free` holds the time at which each idle client sends its next request, earliest first.
     Closed { free: VecDeque<Time>, interval: Span },
-    /// Request number i is due at `begin` + i / `rate`, with `rate` in requests per second. `next` is the number of the
-    /// next request, and `free` the number of idle clients.
+    /// An open loop. Request number i is due at `begin` + i / `rate`, with `rate` in requests per second. `next` is the
+    /// number of the next request, and `free` the number of idle clients.
     Open { begin: Time, rate: u64, next: u64, free: u32 },
 }
 

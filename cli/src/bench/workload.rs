@@ -1,4 +1,4 @@
-//! The workload of the load generator: options of the command line, which override a workload file, and defaults.
+//! The workload of the load generator. Command-line options override the workload file, which overrides the defaults.
 //!
 //! ```ini
 //! [config]
@@ -113,7 +113,7 @@ impl Workload {
     }
 }
 
-/// The prefix of all keys, truncated if the keys are short. It separates them from application keys.
+/// The prefix of all keys, truncated if the keys are short. It separates benchmark keys from application keys.
 const PREFIX: &[u8] = b"bench/";
 /// The number of distinct values. Each value is a slice of the same random bytes, starting at a different offset.
 const VALUE_OFFSETS: usize = 4096;

@@ -33,8 +33,8 @@ use std::{
 
 /// How long the guard may take to notice that the machine was suspended.
 const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
-/// How long processes that outlive the command may take to exit by themselves, capped by the grace period. A filter
-/// such as the one in `exec > >(tee log)` gets the end of its input only when the command has ended.
+/// How long to wait for processes that outlive the command to exit on their own, capped by the grace period. A filter
+/// such as the one in `exec > >(tee log)` sees the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
 /// Only Linux has subreapers. On other systems, the guard's process group stands in for its descendants.
 const SEES_DESCENDANTS: bool = cfg!(target_os = "linux");
@@ -50,7 +50,7 @@ struct Guard {
     was_interrupted: bool,
     /// When SIGTERM was last sent.
     terminated_at: Option<Time>,
-    /// The time of SIGKILL after a stop request. Later deadlines do not postpone it.
+    /// When SIGKILL is due after a stop request. Extending the deadline does not postpone it.
     stop_at: Option<Time>,
 }
 
@@ -59,7 +59,8 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
     let (socket, stdin) = connect().ok_or_else(usage_error)?;
     let mut requests = read_messages(socket.try_clone().map_err(|error| CommandError::system("copy a socket", error))?);
     let Some(Request::Start(policy, deadline)) = requests.next() else { return Err(usage_error()) };
-    // A service manager signals all processes of a service. The guard has to outlive the command.
+    // A service manager signals all processes of a service. The guard catches those signals, because it has to outlive
+    // the command.
     let (sender, events) = channel();
     let wake = sender.clone();
     signals::handle(&[&signals::FORWARDED[..], &[SIGCHLD]].concat(), move |_| drop(wake.send(None)))?;
@@ -106,7 +107,7 @@ fn connect() -> Option<(UnixStream, OwnedFd)> {
     let mut control = RecvAncillaryBuffer::new(&mut space);
     recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::DONTWAIT).ok()?;
     let RecvAncillaryMessage::ScmRights(mut descriptors) = control.drain().next()? else { return None };
-    // Unlike the original, the copy is closed by `exec`.
+    // The received descriptor is duplicated because the duplicate, unlike the original, is closed on `exec`.
     let stdin = descriptors.next()?.try_clone().ok()?;
     Some((socket, stdin))
 }
@@ -166,8 +167,8 @@ impl Guard {
         }
     }
 
-    /// Forwards a signal. Stop signals go to all processes of the command, as they would from a terminal or systemd.
-    /// Other signals go only to the command itself, because they would kill helpers that do not expect them.
+    /// Forwards a signal. Termination signals go to all processes of the command, as they would from a terminal or
+    /// systemd. Other signals go only to the command itself, because they would kill helpers that do not expect them.
     fn forward(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         if number == SIGTERM {
@@ -176,7 +177,7 @@ impl Guard {
         if number == SIGWINCH {
             signal_all(&[signal]);
         } else if signals::STOP.contains(&number) {
-            // A stopped process cannot handle a signal.
+            // A suspended process cannot handle a signal, so SIGCONT follows.
             signal_all(&[signal, Signal::CONT]);
         } else if self.code.is_none() {
             let _ = kill_process(self.command, signal).and_then(|()| kill_process(self.command, Signal::CONT));

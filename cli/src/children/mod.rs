@@ -4,12 +4,13 @@
 //! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
 //! ```
 //! The guard ends the command with all its descendants at the deadline, and when the socket closes because its parent
-//! has ended. The parent continues a guard that was stopped, and kills what a killed guard leaves behind. If both are
+//! has ended. The parent resumes a suspended guard, and kills the processes that a killed guard leaves. If both are
 //! killed at once, the kernel kills the command, but not its descendants.
 //!
-//! The guard has a session of its own, without a terminal. So a command that asks for a password on `/dev/tty` gets an
-//! error. In the parent's session, the system would stop the command and the guard, because they are in the background.
-//! They cannot be in the foreground: then Ctrl-Z would stop the guard too.
+//! The guard runs in its own session, without a terminal, so a command that asks for a password on `/dev/tty` gets an
+//! error. In the parent's session, the command and the guard would be a background job, and the system would suspend
+//! both at such a prompt. Making them the foreground job is no solution, because Ctrl-Z would then suspend the guard
+//! too.
 
 mod guard;
 pub mod program;
@@ -49,7 +50,7 @@ use tree::Process;
 /// The maximum grace period between SIGTERM and SIGKILL, unless a deadline sets both.
 pub const GRACE_MAX: Span = Span::secs(10);
 
-/// The commands with which `ios` starts itself.
+/// The hidden subcommands that `ios` uses to start copies of itself.
 #[derive(Subcommand, Clone, Debug)]
 pub enum InternalCommand {
     /// Supervise a command for the parent process
@@ -81,7 +82,7 @@ pub struct Policy {
     /// The grace period between SIGTERM and SIGKILL if the parent has exited, or if the command has left processes
     /// behind.
     pub grace: Span,
-    /// Whether processes may stay after the command has ended by itself.
+    /// Whether descendants may keep running after the command has exited on its own.
     pub allows_daemons: bool,
 }
 
@@ -108,9 +109,9 @@ enum Request {
 /// A message from the guard. [`CommandEvent::Ended`] is the last one.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum CommandEvent {
-    /// A line for standard error. The guard does not print it, because that may block.
+    /// A line for standard error. The guard does not print it, because printing could block.
     Notice(String),
-    /// These processes are still there after SIGKILL.
+    /// These processes are still running after SIGKILL.
     Survivors(String),
     /// The command has ended, and so have its descendants unless [`Policy::allows_daemons`].
     Ended(CommandExit),
@@ -212,10 +213,10 @@ impl Drop for GuardedCommand {
     }
 }
 
-/// Passes the command's standard input over the socket, which is the guard's standard input. So the command inherits no
-/// descriptor that it does not expect.
+/// Sends the command's standard input to the guard over the socket. The socket itself is the guard's standard input, so
+/// the command inherits no extra descriptor.
 fn send_stdin(socket: &UnixStream) -> io::Result<()> {
-    // From a terminal, the command could read input that is meant for the shell.
+    // A terminal is not passed on, because the command could consume input that is meant for the shell.
     let stdin: OwnedFd = match io::stdin().is_terminal() {
         true => File::open("/dev/null")?.into(),
         false => io::stdin().as_fd().try_clone_to_owned()?,
@@ -227,7 +228,7 @@ fn send_stdin(socket: &UnixStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Never blocks. A message is so short that it is sent whole or not at all.
+/// Sends a message without blocking. Messages are so short that each is sent whole or not at all.
 fn write_message(socket: &UnixStream, message: &impl Serialize) -> io::Result<()> {
     let line = [serde_json::to_vec(message)?, vec![b'\n']].concat();
     send(socket, &line, SendFlags::DONTWAIT)?;

@@ -30,7 +30,8 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
     Ok(if is_replaced { SELF_EXE.into() } else { path })
 }
 
-/// Builds a command for `program`, which receives `signal` when the thread that started it ends, even by SIGKILL.
+/// Builds a command that runs `program`. The program receives `signal` when the thread that started it ends, even if
+/// that thread is killed by SIGKILL.
 ///
 /// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So `ios tie`
 /// requests it.
@@ -52,7 +53,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
 
-/// Fails if a program cannot be run. Without this check, a standby would fail only at failover.
+/// Fails if a program cannot be run. Without this check, a client that waits for a lock would notice only at failover.
 pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],
@@ -80,7 +81,7 @@ pub fn check(program: &OsStr) -> Result<(), CommandError> {
 
 fn check_file(path: &Path) -> Result<(), CommandError> {
     check_executable(path).map_err(|error| cannot_run(path.display(), &error))?;
-    // A program may be executable without being readable.
+    // Read errors are ignored, because a program can be executable without being readable.
     let mut head = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(SHEBANG_MAX).read_to_end(&mut head));
     let line = head.strip_prefix(b"#!").and_then(|rest| rest.split(|byte| *byte == b'\n').next()).unwrap_or_default();

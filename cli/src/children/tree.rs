@@ -1,6 +1,6 @@
 //! Finds and kills the descendants of this process, whatever process group or session they are in.
 //!
-//! A subreaper becomes the parent of every orphan below it. So even a daemon remains one of its descendants.
+//! A subreaper becomes the parent of every orphan below it, so even a daemon remains a descendant of the subreaper.
 
 use crate::exit::CommandError;
 use iosdb_core::Span;
@@ -35,7 +35,7 @@ impl Process {
     }
 }
 
-/// Fails if descendants cannot be found. The `/proc` of another namespace would name the wrong processes.
+/// Fails if descendants cannot be found. A `/proc` from another PID namespace would name the wrong processes.
 pub fn check() -> Result<(), CommandError> {
     let is_own = fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*std::process::id().to_string());
     if cfg!(target_os = "linux") && !is_own {
@@ -71,8 +71,9 @@ pub fn descendants(spared: &[Process]) -> Vec<Process> {
     found
 }
 
-/// Kills descendants until `reap`, which receives the processes just killed, returns true. After [`KILL_TIMEOUT`],
-/// `report` is called once with the survivors: processes of another user, or ones that hang in the kernel.
+/// Kills descendants in rounds, until `reap` returns true. `reap` receives the processes of the latest round. After
+/// [`KILL_TIMEOUT`], `report` is called once with the survivors: processes of another user, or ones that hang in the
+/// kernel.
 pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
     let mut clock = Clock::default();
     let (timeout, mut report) = (clock.now() + KILL_TIMEOUT, Some(report));

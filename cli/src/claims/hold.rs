@@ -24,7 +24,7 @@ const EXIT_LOCK_LOST: i32 = 10;
 /// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
 /// already be running.
 const REVOKED_GRACE: Span = Span::millis(250);
-/// Killing takes time, so SIGKILL precedes the earliest lease expiry by TTL / 20, capped at this margin.
+/// Killing takes time, so SIGKILL is sent TTL / 20 before the lease can expire, but at most this much before.
 const KILL_MARGIN_MAX: Span = Span::secs(1);
 
 struct Holder<'a> {
@@ -38,13 +38,13 @@ struct Holder<'a> {
     started: Time,
     /// The latest report that confirmed that the claim is held.
     holding: Option<Holding>,
-    /// The key just ahead in the queue.
+    /// The key directly ahead of this claim's key in the queue.
     predecessor: Option<Vec<u8>>,
     /// The last error that was printed.
     last_error: Option<String>,
 }
 
-/// Returns the exit code. Closing the client releases the claim.
+/// Runs the command under the claim, and returns the exit code. The caller releases the claim by closing the client.
 pub fn run(
     global: &Global,
     store: &Store,
@@ -119,8 +119,8 @@ impl Holder<'_> {
                 // The claim is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started + wait,
-                // Only the cluster can report that the lock is taken, so the request timeout applies even with a
-                // shorter wait.
+                // Only the cluster can say whether the lock is taken. So its answer is awaited for the full request
+                // timeout, even if `--wait` is shorter.
                 (None, None) => self.started + wait.max(self.timeout),
             };
             match self.events.recv_timeout(until(now, limit.min(check_at))) {
@@ -173,8 +173,8 @@ impl Holder<'_> {
         }
     }
 
-    /// The error after the wait has timed out. The cluster may have failed since it reported the key ahead, so it is
-    /// asked again.
+    /// The error for a wait that has timed out. The cluster may have failed since it reported the predecessor, so the
+    /// predecessor's key is read again.
     fn not_obtained(&self) -> CommandError {
         let Some(behind) = &self.predecessor else {
             let why = self.last_error.as_deref().unwrap_or("no member answered in time");

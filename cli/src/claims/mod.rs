@@ -92,7 +92,7 @@ enum ClaimEvent {
     Report(Report),
     Signal(i32),
     Command(CommandEvent),
-    /// The cluster of a registration was replaced by another one.
+    /// The cluster that held the registration was replaced by another cluster.
     Replaced(CommandError),
 }
 

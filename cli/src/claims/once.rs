@@ -1,7 +1,7 @@
 //! `ios lock --once-per`: a key records the last successful run, and a lease deletes it when the period is over.
 //!
-//! So the cluster measures the period, and the clocks of the hosts do not matter. The key is read and written under the
-//! lock. The lease is granted before the run, so that the length of a run does not delay the next one.
+//! So the cluster measures the period, and the clocks of the hosts do not matter. The key is read and written while the
+//! lock is held. The lease is granted before the run, so that the length of a run does not delay the next one.
 
 use super::requests::grant;
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::{LeaseId, Store};
 use iosdb_core::Span;
 
-/// The key prefix of the records. They are not stored under `NAME/`, where they would block the lock.
+/// The key prefix for records of successful runs. Under `NAME/` they would block the lock.
 const PREFIX: &[u8] = b".ios/once-per/";
 /// A period ends early by a tenth of its length, but by no more than this.
 const TOLERANCE_MAX: Span = Span::secs(600);
@@ -57,7 +57,7 @@ impl Period {
     }
 
     pub fn cancel(self, store: &Store) {
-        // If revoking fails, the lease expires anyway, and no key is attached to it.
+        // If revoking fails, no harm is done: the lease has no key, and it expires.
         let _ = store.revoke(self.lease);
     }
 }
@@ -68,7 +68,7 @@ fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
 }
 
 /// The TTL of a period's lease, slightly shorter than the period. With the full length, a daily job would be skipped
-/// whenever it starts a moment earlier than the day before.
+/// whenever it started a moment earlier than on the day before.
 fn ttl(period: Span) -> Span {
     Span(period.0 - (period.0 / 10).min(TOLERANCE_MAX.0))
 }

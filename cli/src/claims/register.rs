@@ -138,8 +138,9 @@ impl Registration<'_> {
             }
         };
         let key = self.key.escape_ascii();
-        // A new lease takes the key over, for example from a run that has crashed. Once the key is written, another
-        // client's later write is left in place; otherwise two registrations would overwrite each other forever.
+        // With a new lease, the key is overwritten, even if it is left over from a crashed run. After that first write,
+        // another client's later write is left in place; otherwise two registrations would overwrite each other
+        // forever.
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {

@@ -23,14 +23,14 @@ impl From<StoreError> for CommandError {
 
 /// Fails if the client's cluster was replaced by another one. The client would otherwise wait forever.
 pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
-    // Any key will do: the read shows whether the client's cluster answers at other addresses.
+    // Any key will do: the read only tests whether the original cluster still answers at another address.
     match store.seems_replaced().then(|| store.get("-").map_err(CommandError::from)) {
         Some(Err(error)) if error.exit == Exit::Unreachable => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Creates the lease for a later write. An error reports that write as not done.
+/// Creates a lease for a later write. If this fails, the error says that the write was not done.
 pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
     store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
 }

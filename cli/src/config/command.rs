@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_out_of_range_are_reported_and_numbers_may_be_text() {
+    fn out_of_range_variables_are_reported_and_string_settings_accept_numbers() {
         let read = |name: &str, value: &str| {
             let variables = [(name.to_owned(), value.to_owned())];
             ClusterFile::parse_with("x.toml", &text(3, Preset::Simple), &variables)

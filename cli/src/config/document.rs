@@ -41,7 +41,7 @@ impl std::error::Error for ConfigError {}
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResolvedSetting {
     pub section: &'static str,
-    /// The line where its table begins. It distinguishes the `[[member]]` tables.
+    /// The line where the setting's table begins. It tells the `[[member]]` tables apart.
     pub table_line: Option<usize>,
     pub key: &'static str,
     /// The value as TOML.
@@ -186,8 +186,8 @@ impl<'t> Document<'t> {
     }
 }
 
-/// Advice for a variable that looks like a setting and would be ignored: it has an unknown key in a section, or a known
-/// key with a missing or misspelled section, such as `IOS_MAX_BATCH`.
+/// Returns advice for a variable that looks like a setting but would be ignored. Such a variable has a known section
+/// with an unknown key, or a known key with a missing or misspelled section, such as `IOS_MAX_BATCH`.
 fn variable_hint(name: &str) -> Option<String> {
     let settings = SETTINGS.iter().filter(|setting| setting.section != "member");
     if settings.clone().any(|setting| setting.variable() == name) {

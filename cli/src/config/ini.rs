@@ -39,9 +39,9 @@ pub struct IniEntry<'f> {
     file: &'f str,
     /// The line number, from 1.
     pub line: usize,
-    /// Spelled as in [`SectionKeys`].
+    /// The section's name, spelled as in [`SectionKeys`].
     pub section: &'static str,
-    /// Spelled as in [`SectionKeys`].
+    /// The key's name, spelled as in [`SectionKeys`].
     pub key: &'static str,
     /// `None` for a key without `=`.
     value: Option<String>,

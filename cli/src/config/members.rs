@@ -1,4 +1,4 @@
-//! Members in `ios.toml`: their ids, the addresses that others use and those that they listen on.
+//! Members in `ios.toml`: their ids, their advertised addresses and their listen addresses.
 
 use iosdb_core::{
     Addresses, NodeId,
@@ -74,7 +74,7 @@ impl MemberConfig {
     }
 }
 
-/// Checks that the addresses of a member are valid, and that `others` use neither them nor its id.
+/// Checks that the addresses of a member are valid, and that none of `others` has the same id or one of the addresses.
 pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<(), String> {
     let MemberConfig { id, peer, client, http, etcd, metrics, .. } = member;
     for address in member.addresses() {
@@ -97,7 +97,7 @@ pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<()
     check_listen(member)
 }
 
-/// Checks the listen addresses of one member. Other members may have the same ones, on other machines.
+/// Checks the listen addresses of one member. Members on different machines may use the same listen address.
 pub fn check_listen(member: &MemberConfig) -> Result<(), String> {
     let all: Vec<&String> = member.listen_addresses().collect();
     for (index, address) in all.iter().enumerate() {

@@ -3,7 +3,8 @@
 //! Environment variables override the file, except for the keys of members: `IOS_NODE_MAX_BATCH=64` means
 //! `max_batch = 64` in `[node]`. Settings of `[cluster]` must still be the same for all members.
 //!
-//! A configuration file of the Go prototype is refused with the command that converts it: [`prototype`].
+//! A configuration file of the Go prototype is refused, and the error names the command that converts it. See
+//! [`prototype`].
 
 pub mod command;
 mod document;
@@ -42,7 +43,7 @@ pub struct ClusterFile {
     pub persistence: Persistence,
     /// Limits of one member for all its clients together.
     pub limits: ClientLimits,
-    /// The storage quota. `None` means a quarter of the memory limit.
+    /// The storage quota in bytes. `None` means a quarter of the memory limit.
     pub max_state_bytes: Option<u64>,
     /// The TLS files of the `etcd` address.
     pub tls: Option<TlsFiles>,
@@ -80,9 +81,9 @@ impl Default for ClusterFile {
 
 /// Default peer port of the first member; further members use consecutive ports.
 pub const PEER_PORT: u16 = 8090;
-/// Default port of the first member for clients.
+/// Default client port of the first member.
 pub const CLIENT_PORT: u16 = 8080;
-/// Port of the first member for HTTP in generated configurations.
+/// HTTP port of the first member in generated configurations.
 pub const HTTP_PORT: u16 = 12345;
 /// The default port of etcd clients.
 pub const ETCD_PORT: u16 = 2379;
@@ -113,8 +114,8 @@ impl ClusterFile {
         Self::parse("built-in", &single_member_file()).expect("the default is valid")
     }
 
-    /// Validates a file, and returns its text without the members, and the number of members. `replace` is left out
-    /// too, because the text is for a new cluster whose members start with `--init`.
+    /// Validates a file. Returns the number of members, and the file's text with the members removed. `replace` is
+    /// removed too, because the text is for a new cluster whose members start with `--init`.
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
@@ -200,8 +201,8 @@ impl ClusterFile {
     }
 
     /// Adds the other members of a running cluster from its roster, so that the new member `me` can find them. A member
-    /// that is already listed with the same client address is left unchanged, because its peer address may be that of a
-    /// proxy.
+    /// that is already listed with the same client address is left unchanged, because its listed peer address might
+    /// point to a proxy.
     pub fn add_members(&mut self, me: NodeId, roster: &Roster) {
         for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != me) {
             if let Addresses { peer: Some(peer), client: Some(client), .. } = disk.addresses.clone()

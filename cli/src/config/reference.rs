@@ -18,7 +18,8 @@ fn bounds(setting: &Setting) -> Vec<String> {
         let (subject, bound) = PHRASES.iter().find_map(|(phrase, prefix)| {
             error.split_once(phrase).map(|(subject, rest)| (subject, format!("{prefix}{rest}")))
         })?;
-        // Errors about other settings are skipped: a heartbeat that is too long is reported under the election timeout.
+        // Errors about other settings are skipped: a heartbeat that is too long is reported as an error in the election
+        // timeout.
         (subject.contains(setting.key) && !subject.contains(" in [")).then_some(bound)
     };
     let extremes = ["0", "4294967295", "9223372036854775807", "9999999s", "0s/0ppm"];
@@ -35,7 +36,7 @@ fn row(setting: &Setting) -> String {
         None => String::new(),
     };
     let expected = (setting.expected)(&draft);
-    // The page explains these types once.
+    // The page explains these types once, so the table gives only their short names.
     let plain = ["a whole number,", "a size,", "a duration in"].into_iter().find(|it| expected.starts_with(it));
     let expected = plain.map_or(expected.as_str(), |it| it.trim_end_matches(',').trim_end_matches(" in"));
     let values = [vec![expected.to_owned()], bounds(setting)].concat().join("; ");

@@ -33,7 +33,7 @@ pub(super) struct Setting {
     pub description: &'static str,
     /// The valid values, for the sentence "... must be {expected}".
     pub expected: fn(&Draft) -> String,
-    /// Stores a value in the draft. The error is a detail to append to the sentence above, or empty.
+    /// Stores a value in the draft. The error is a detail to append to the "must be" sentence, and can be empty.
     pub read: fn(&mut Draft, &DeValue<'_>) -> Result<(), String>,
     /// The value as TOML. `None` if the value can be expressed only by omitting the key.
     pub write: fn(&Draft) -> Option<String>,
@@ -42,7 +42,8 @@ pub(super) struct Setting {
     pub change: Option<fn(&Draft) -> Change>,
 }
 
-/// A row is a description and `key: type => field of Draft;`. `, Change::X` before the `;` is for `ios cluster set`.
+/// Each row is a doc comment followed by `key: type => field of Draft;`. A row that ends in `, Change::X;` can also be
+/// changed with `ios cluster set`.
 macro_rules! settings {
     ($(
         [$section:literal]
@@ -233,14 +234,14 @@ impl Setting {
         let unquoted = DeValue::String(text.into());
         let Ok(value) = DeValue::parse(text) else { return self.set(draft, &unquoted) };
         match (self.read)(draft, value.get_ref()) {
-            // An empty reason means the wrong type: the number `60` is not a duration, and reading it as a string gives
-            // an error that explains why.
+            // An empty reason means that the type is wrong, such as the number `60` for a duration. Reading the value
+            // again as a string gives an error that explains the problem.
             Err(why) if why.is_empty() => self.set(draft, &unquoted),
             _ => self.set(draft, value.get_ref()),
         }
     }
 
-    /// The environment variable that overrides it.
+    /// The environment variable that overrides this setting.
     pub fn variable(&self) -> String {
         format!("IOS_{}_{}", self.section, self.key).to_uppercase()
     }

@@ -329,7 +329,7 @@ fn every_duration_and_size_takes_units_in_the_file_and_in_a_variable() {
 }
 
 #[test]
-fn a_member_may_be_written_by_its_name() {
+fn a_member_id_accepts_the_n_prefix() {
     let file = ClusterFile::parse("ios.toml", "[[member]]\nid = 'n3'\npeer = 'h:1'\nclient = 'h:2'").unwrap();
     assert_eq!(file.members[0].id, NodeId(3));
 }
@@ -433,7 +433,7 @@ fn each_setting_has_its_own_field() {
 }
 
 #[test]
-fn cluster_set_takes_the_values_of_the_file() {
+fn cluster_set_accepts_the_same_values_as_the_file() {
     let mut draft = ConfigurationDraft::default();
     let cluster = EVERY_KEY.lines().skip(2).take_while(|line| !line.starts_with('['));
     cluster.for_each(|line| parse_change(line).unwrap().apply(&mut draft));

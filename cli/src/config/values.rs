@@ -60,7 +60,7 @@ pub fn quoted(text: impl Display) -> String {
 
 /// A value that [`ValueType::write`] has returned, as JSON.
 pub fn to_json(toml: &str) -> serde_json::Value {
-    // It is valid JSON already, except for strings in single quotes.
+    // Such a TOML value is already valid JSON, unless it is a string in single quotes.
     serde_json::from_str(toml).unwrap_or_else(|_| toml.trim_matches('\'').into())
 }
 

@@ -56,8 +56,8 @@ pub fn restart(member: &PolledMember) -> Advice {
     Advice { text: format!("restart it{}", member.on_machine()), commands: vec![command] }
 }
 
-/// Advice to restart a member that has lost its data with an empty directory, so that it joins the members that answer.
-/// If those members are still waiting for the bootstrap, there is no cluster to join.
+/// Advice for a member that has lost its data: restart it with an empty directory, and let it join the members that
+/// answer. If those are still waiting to bootstrap, there is no cluster to join, and the advice is `ios init`.
 pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
     if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
@@ -84,8 +84,8 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     }
 }
 
-/// The advice of [`replace`] as one clause that includes the command. It is for a finding whose own commands address a
-/// more likely cause.
+/// The advice of [`replace`] as a single clause that includes the command. Use it where a lost disk is the less likely
+/// cause, and the finding's commands deal with the more likely one.
 pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     let Advice { text, commands } = replace(member, all);
     // The finding names the machine already.

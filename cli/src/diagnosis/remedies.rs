@@ -24,7 +24,8 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
     next
 }
 
-/// Whether another member leads and can write. It would not lead without a quorum that stores its writes.
+/// Whether the cluster has a leader with a writable disk. If so, a quorum still stores the leader's writes, or it would
+/// not lead.
 fn has_writable_leader(subject: &Subject<'_>) -> bool {
     let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.all, cluster));
     let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
@@ -115,7 +116,7 @@ pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
-    // The condition holds only if the report has both addresses.
+    // Indexing cannot fail: this condition is raised only if the report has both addresses.
     let node = subject.status.node;
     let (own, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
     format!(

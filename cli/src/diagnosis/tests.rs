@@ -44,7 +44,7 @@ fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() 
 }
 
 #[test]
-fn every_present_problem_comes_with_advice() {
+fn every_current_problem_comes_with_advice() {
     check(true, "another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
     check(true, "waiting until all 2 members have been up once; missing: n0", |report| {
         (report.status.cluster, report.status.reachable) = (None, vec![NodeId(1)]);
@@ -109,7 +109,7 @@ fn every_future_problem_comes_with_advice() {
 }
 
 #[test]
-fn an_address_that_prevents_connections_is_a_present_problem() {
+fn an_address_that_prevents_connections_is_a_current_problem() {
     let next = "write client = \"127.0.0.1:8081\" for member 1 into /c/ios.toml";
     check(true, next, |report| {
         report.client_addresses.insert(NodeId(1), "127.0.0.1:9999".to_owned());
@@ -118,7 +118,7 @@ fn an_address_that_prevents_connections_is_a_present_problem() {
         report.host.peer_addresses.insert(NodeId(1), format!("127.0.0.1:{port}"));
         report.status.reachable = vec![NodeId(id)];
     };
-    // The other member has no connection either. The cause is the same, so it is reported once.
+    // The other member lacks the connection too, but for the same reason, so only one finding is reported.
     let findings = findings_for(&[member(0, |report| peers(0, 1, report)), member(1, |report| peers(1, 2, report))]);
     assert!(
         matches!(&findings[..], [(true, one)] if one.contains("write peer = \"127.0.0.1:1\" for member 1")),

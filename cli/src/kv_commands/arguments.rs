@@ -1,4 +1,4 @@
-//! The command line of the commands about keys, leases and revisions.
+//! The arguments of the commands for keys, leases and revisions.
 
 use crate::{
     config::check_address,
@@ -251,7 +251,7 @@ pub struct Etcd {
     pub key: Option<PathBuf>,
 }
 
-/// Checks an address of etcd. Without a scheme, it gets `http://`.
+/// Validates an etcd address, and prepends `http://` if it has no scheme.
 fn etcd_url(text: &str) -> Result<String, String> {
     let (scheme, address) = text.split_once("://").unwrap_or(("http", text));
     let address = address.trim_end_matches('/');
@@ -265,7 +265,8 @@ fn attach(text: &str) -> Result<Attach, String> {
     if text == "keep" { Ok(Attach::Keep) } else { lease(text).map(Attach::To) }
 }
 
-// As a flag, it may stand after the key, as in `etcdctl`, or before it, where the key reads like its value.
+// `--prefix` is a flag, so it can follow the key, as in `etcdctl`. It can also precede the key, which then looks like
+// the option's value.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Prefix {
     /// Take the argument as a prefix, which stands for all keys that begin with it
@@ -288,7 +289,7 @@ impl Prefix {
         }
     }
 
-    /// Like [`Self::of`], for a command whose argument is a prefix anyway.
+    /// Like [`Self::of`], for a command whose argument is always a prefix.
     pub fn required<'a>(&'a self, argument: Option<&'a OsString>) -> Result<&'a [u8], CommandError> {
         match self.of(argument)? {
             None if self.as_prefix.is_some() => Err(CommandError::new(
@@ -368,7 +369,7 @@ pub struct Watch {
 }
 
 impl KvCommand {
-    /// Whether it sends reads, so that `--read` applies.
+    /// Whether the command sends reads, so that `--read` applies.
     pub fn reads(&self) -> bool {
         use KvCommand::{Count, Exists, Export, Get, Lease, Ls, Txn};
         matches!(

@@ -36,10 +36,11 @@ use std::{
 /// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help of `ios
 /// import` names this number.
 const IMPORT_BATCH: usize = 500;
-/// The size in bytes at which an import request is full. Its last key may exceed this size. A member accepts 1.5 times
-/// this size.
+/// An import request is sent once it reaches this many bytes. Its last key can take it over this size, which is safe
+/// because a member accepts 1.5 times as much.
 const REQUEST_BYTES: usize = 400 << 10;
-/// The maximum line length. The largest value needs a quarter of it, even if each byte is escaped as six characters.
+/// The maximum line length in bytes. The largest value needs a quarter of this, even if each byte is escaped as six
+/// characters.
 const LINE_MAX: u64 = 8 << 20;
 
 // ---- Export.
@@ -113,7 +114,7 @@ fn request(operations: &[Operation<'_>]) -> Bytes {
     encode(operations).expect("a few operations are a request")
 }
 
-// ---- The file.
+// ---- The export file.
 
 /// Any line of an export. Its fields show whether it is the first line, a key, or the last line.
 #[derive(Deserialize, Default)]
@@ -133,13 +134,13 @@ struct Fields {
     keys: Option<u64>,
 }
 
-/// The first line.
+/// The first line of an export.
 struct ExportHeader {
     revision: Revision,
     prefix: Vec<u8>,
 }
 
-/// The line of a key.
+/// The line that holds one key.
 struct ExportEntry {
     key: Vec<u8>,
     value: Vec<u8>,
@@ -167,7 +168,7 @@ struct Reader<'f> {
     /// The number of the line that was read last.
     line: u64,
     head: ExportHeader,
-    /// Keys read so far.
+    /// The number of keys read so far.
     keys: u64,
     last: Option<Vec<u8>>,
 }
@@ -303,7 +304,8 @@ fn open(path: &Path) -> Result<File, CommandError> {
 
 // ---- Import.
 
-/// Writes all keys of an export. With `replace`, deletes the other keys with its prefix.
+/// Writes all keys of an export. With `replace`, also deletes the keys under the export's prefix that are not in the
+/// export.
 pub fn import(
     connection: &mut Connection,
     global: &Global,
@@ -359,7 +361,7 @@ struct Import<'c> {
     has_lost_results: bool,
     /// The revision of the last request.
     revision: Revision,
-    /// The new lease for each lease of the file.
+    /// Maps each lease in the file to the new lease that replaces it.
     leases: BTreeMap<LeaseId, LeaseId>,
 }
 
@@ -454,7 +456,8 @@ fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), Comma
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < IMPORT_BATCH && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
-        // The key counts three times, because deleting the range before it adds two more keys to the request.
+        // The key counts three times, because the request may also hold a delete for the range before the key, and that
+        // range has two more keys as its bounds.
         bytes += 3 * entry.key.len() + entry.value.len();
         entries.push(entry);
     }

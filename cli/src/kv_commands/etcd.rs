@@ -1,14 +1,15 @@
 //! `ios import --etcd`: copies a running etcd to Ios, and follows its changes until the clients can switch.
 //!
-//! There are two ways to write, and each suffices for the result:
+//! The import writes to Ios in two ways, and either one alone would give the right result:
 //! - *Copying* compares both stores key by key, with etcd as it is at one revision, and writes the differences. Into an
-//!   empty store, it writes everything. At the end, it shows that nothing differs.
-//! - *Following* writes the changes of a watch as they come. It keeps the last copy short.
+//!   empty store, it writes everything. A final copy confirms that nothing differs.
+//! - *Following* writes the changes of a watch as they arrive, which leaves little work for the final copy.
 //!
 //! If a compaction or a broken connection hides changes from the watch, another copy finds them.
 //!
-//! The revisions of Ios begin far above those of etcd, and older ones are compacted. So a client that switches with a
-//! cached etcd revision gets an error and reads again, and never mistakes a key for unchanged.
+//! The revisions of Ios begin far above those of etcd, and all lower revisions are compacted. So a client that switches
+//! to Ios with a cached etcd revision gets an error and reads again. It never mistakes a changed key for an unchanged
+//! one.
 
 mod export;
 mod client;
@@ -49,7 +50,7 @@ use std::{
     time::Duration,
 };
 
-/// The offset of the revisions of Ios above those of etcd. etcd cannot create this many revisions during an import.
+/// How far the revisions of Ios start above those of etcd. etcd cannot create this many revisions during an import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
 /// Changes of several revisions are written together up to this many bytes.
 const BATCH_BYTES: usize = 400 << 10;
@@ -57,11 +58,12 @@ const BATCH_BYTES: usize = 400 << 10;
 const OPERATION_BYTES: usize = 32;
 /// The maximum number of leases in one refresh request.
 const REFRESH_BATCH: usize = 10_000;
-/// The longest time between two reads of the leases of etcd.
+/// The longest interval between two reads of etcd's list of leases.
 const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
-/// How long etcd must receive no writes before the import finishes.
+/// How long etcd must go without writes before the import finishes.
 const QUIET_PERIOD: Span = Span::secs(1);
-/// How many times the stores are compared, at the beginning and at the end, before the import gives up.
+/// The maximum number of comparisons of the two stores before the import gives up. The limit applies once at the
+/// beginning and once at the end.
 const COMPARISONS_MAX: usize = 5;
 /// Pause before another attempt to connect.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -72,7 +74,8 @@ type Changes = BTreeMap<Bytes, KeyState>;
 
 /// Why copying or following has failed.
 enum CopyError {
-    /// The copy is stale: a revision was compacted, or a lease has expired in Ios only. Another copy repairs this.
+    /// The copy is stale: a revision was compacted, or a lease has expired in Ios but not in etcd. Copying again
+    /// repairs this.
     Stale,
     /// A server is unreachable. A retry may succeed.
     Unreachable(CommandError),
@@ -109,7 +112,7 @@ struct Copied {
 struct Import<'c> {
     connection: &'c mut Connection,
     source: EtcdClient,
-    /// The leases of etcd that exist in Ios too, with their times to live.
+    /// The etcd leases that also exist in Ios, with their TTLs.
     leases: BTreeMap<LeaseId, Span>,
     refresh_at: Time,
     /// The latest revision of Ios.
@@ -208,7 +211,7 @@ impl Import<'_> {
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let raised = self.ask(Access::Write, request(&[Operation::Raise { revision }]))?;
-        // This revision may be compacted already.
+        // A refusal is ignored, because this revision might be compacted already.
         self.ask(Access::Write, request(&[Operation::Compact { revision: raised.revision }])).map(drop)
     }
 
@@ -241,7 +244,7 @@ impl Import<'_> {
                 let (page, is_truncated) = self.source.page(&from, revision)?;
                 (in_etcd, more) = (page.into(), is_truncated);
             }
-            // The fetched etcd pages cover all keys before this one.
+            // The pages fetched from etcd so far cover all keys before `known`.
             let known = in_etcd.back().filter(|_| more).map(|last| after(&last.key));
             let (mut in_ios, next) = self.ios_page(&from, known.as_ref())?;
             let end = next.or(known);
@@ -263,7 +266,7 @@ impl Import<'_> {
         }
     }
 
-    /// The first keys in Ios from `from` on and before `end`, and the start of the next page, if any.
+    /// One page of keys in Ios, from `from` up to but excluding `end`. Also returns the start of the next page, if any.
     fn ios_page(&mut self, from: &[u8], end: Option<&Bytes>) -> Result<(Changes, Option<Bytes>), CopyError> {
         let keys = end.map_or(Keys::From(from), |end| Keys::Between(from, end));
         let answer = self.ask(Access::Read, request(&[Operation::Range(Range::new(keys))]))?;
@@ -274,7 +277,7 @@ impl Import<'_> {
         Ok((in_ios.collect(), found.more.then(|| part(found.next))))
     }
 
-    /// Writes the changes of etcd as they come.
+    /// Watches etcd after revision `copied`, and writes each change to Ios as it arrives.
     fn follow(&mut self, copied: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
         self.source.watch(copied + 1)?;
         let mut events = Vec::new();
@@ -291,7 +294,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Writes events. Each revision of etcd is applied atomically, unless it is too large for one request.
+    /// Writes watch events to Ios. Each revision of etcd is applied atomically, unless it is too large for one request.
     fn apply(&mut self, events: Vec<Event>) -> Result<(), CopyError> {
         let (mut changes, mut length) = (Changes::new(), 0);
         for revision in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
@@ -322,7 +325,8 @@ impl Import<'_> {
                 operations = 0;
             }
             match state {
-                // The lease has expired in etcd, so a delete event for this key follows.
+                // The lease has already expired in etcd. The key is written without it, and a delete event for the key
+                // will follow.
                 Some((value, lease)) if !self.leases.contains_key(lease) => Operation::put(key, value),
                 Some((value, lease)) => Operation::put_with_lease(key, value, *lease),
                 None => Operation::delete(key),
@@ -376,7 +380,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Brings the next refresh forward if a lease would end before it.
+    /// Moves the next refresh to an earlier time if a lease could otherwise expire first.
     fn schedule_refresh(&mut self) {
         if let Some(shortest) = self.leases.values().min() {
             self.refresh_at = self.refresh_at.min(self.source.now() + Span(shortest.0 / 3));
@@ -400,7 +404,7 @@ impl Import<'_> {
 
     // ---- Cutover.
 
-    /// Copies until a whole comparison finds no difference, and nothing is written to etcd meanwhile.
+    /// Copies repeatedly, until a full comparison finds no difference and etcd has received no writes in the meantime.
     fn finish(&mut self) -> Result<Copied, CopyError> {
         for _ in 0..COMPARISONS_MAX {
             match self.compare() {
@@ -413,7 +417,8 @@ impl Import<'_> {
         Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)))
     }
 
-    /// Compares both stores, repairs differences, and returns `None` if there were any or if etcd has changed.
+    /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd has
+    /// changed.
     fn compare(&mut self) -> Result<Option<Copied>, CopyError> {
         let copied = self.copy()?;
         if copied.changed > 0 {
@@ -434,7 +439,7 @@ fn request(operations: &[Operation<'_>]) -> Bytes {
     encode(operations).expect("it is a valid request")
 }
 
-/// The first key after this one.
+/// The smallest possible key after `key`.
 fn after(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }

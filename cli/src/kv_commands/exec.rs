@@ -1,4 +1,4 @@
-//! Runs the command of `ios watch --exec`: one run at a time, and again with backoff until a run succeeds.
+//! Runs the command of `ios watch --exec`, one run at a time. A failed run is retried with backoff until it succeeds.
 
 use crate::{
     children::{CommandEvent, Deadline, GRACE_MAX, GuardedCommand, Launcher, Policy},
@@ -34,7 +34,7 @@ pub struct Runner {
     notify: Arc<dyn Fn(RunnerEvent) + Send + Sync>,
     events: Receiver<RunnerEvent>,
     clock: Clock,
-    /// The variables that describe the latest change.
+    /// The environment variables that describe the latest change.
     environment: Vec<(&'static str, OsString)>,
     /// When the next run is due, if one is needed.
     due: Option<Time>,
@@ -50,7 +50,7 @@ impl Runner {
         let policy = Policy { grace: GRACE_MAX, allows_daemons: true };
         let launcher = Launcher::new(global, &["sh".into(), "-c".into(), command.into()], policy)?;
         let ((sender, events), waker) = (channel(), connection.client.waker());
-        // The receiver and the waker are gone only if this program is ending.
+        // Errors are ignored: sending and waking fail only while this program is exiting.
         let notify = Arc::new(move |event| drop((sender.send(event), waker.wake())));
         let forward = notify.clone();
         signals::handle(&signals::FORWARDED, move |signal| forward(RunnerEvent::Signal(signal)))?;
@@ -67,9 +67,9 @@ impl Runner {
         })
     }
 
-    /// Schedules a run immediately, skipping any backoff: the change may fix the failure.
+    /// Schedules a run immediately, skipping any backoff: the change might fix whatever made the last run fail.
     pub fn trigger(&mut self, event: &str, key: &[u8], revision: Revision) {
-        // A variable cannot hold a zero byte.
+        // An environment variable cannot hold a zero byte, so those are escaped.
         let key = key.split(|byte| *byte == 0).collect::<Vec<_>>().join(&br"\x00"[..]);
         self.environment = vec![
             ("IOS_EVENT", event.into()),
@@ -79,7 +79,7 @@ impl Runner {
         self.due = Some(Time::ZERO);
     }
 
-    /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next one.
+    /// Handles signals and the end of a run, and starts a run that is due. Returns the time until the next run.
     pub fn poll(&mut self) -> Result<Option<Span>, CommandError> {
         while let Ok(event) = self.events.try_recv() {
             self.handle(event)?;

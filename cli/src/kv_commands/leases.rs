@@ -92,7 +92,7 @@ fn print(
     }
 }
 
-/// Refreshes a lease and prints its time to live, which it returns.
+/// Refreshes a lease, then prints and returns its time to live.
 fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Span, CommandError> {
     let mut leases = Vec::new();
     lease.encode(&mut leases);
@@ -138,8 +138,8 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
     }
 }
 
-/// When to refresh a lease again. `refreshed` is its time to live, or `None` if the refresh sent at `sent` has failed.
-/// The time to live is counted from `sent`, the earliest moment at which it can have restarted.
+/// When to refresh a lease again. `refreshed` is the lease's TTL, or `None` if the refresh sent at `sent` has failed.
+/// The TTL is counted from `sent`, because the cluster cannot have restarted it any earlier.
 fn next_refresh(sent: Time, refreshed: Option<Span>, now: Time) -> Time {
     refreshed.map_or(now + RETRY_DELAY, |ttl| sent + Span(ttl.0 / 3))
 }

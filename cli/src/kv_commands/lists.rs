@@ -27,7 +27,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Pages of the keys with a prefix, as they were at a revision; `None` is the current one.
+    /// Pages of the keys under `prefix`, read at revision `at`, or at the current revision if `at` is `None`.
     pub(super) fn new(prefix: &[u8], at: Option<u64>, limit: Option<u32>, part: Part) -> Result<Self, CommandError> {
         Self::of(Keys::with_prefix(prefix, b"", &mut Vec::new()), at, limit, part)
     }
@@ -115,7 +115,7 @@ pub fn delete(connection: &mut Connection, global: &Global, prefix: &[u8]) -> Re
     Ok(Exit::Ok)
 }
 
-/// Deletes keys with as many requests as it takes, and counts them.
+/// Deletes keys with as many requests as it takes, and adds their number to `deleted`.
 pub(super) fn delete_keys(
     connection: &mut Connection,
     keys: Keys<'_>,
@@ -136,7 +136,8 @@ pub(super) fn delete_keys(
 /// The number of keys that one request has deleted, and whether there are more.
 pub(super) fn deleted_in(reply: &[u8]) -> Result<(u64, bool), CommandError> {
     if has_lost_results(reply) {
-        // This reply is too large for the reply cache only if it has a continuation key, so the limit was reached.
+        // A delete reply is too large for the reply cache only if it includes a continuation key. So the request must
+        // have reached its limit.
         return Ok((DELETE_BATCH.into(), true));
     }
     found_in(reply).map(|found| (found.count, found.more))

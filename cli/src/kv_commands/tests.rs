@@ -73,7 +73,7 @@ const JSON: OutputForm = OutputForm::Format(Format::Json);
 const TABLE: OutputForm = OutputForm::Format(Format::Table);
 
 #[test]
-fn simple_answers_are_those_of_the_interactive_client() {
+fn simple_format_matches_the_interactive_client() {
     check(
         &get("a"),
         SIMPLE,
@@ -170,7 +170,7 @@ fn a_key_is_created_only_if_it_is_absent() {
 }
 
 #[test]
-fn a_raw_value_is_its_bytes_alone() {
+fn raw_output_is_only_the_value_bytes() {
     let get = |key: &str| {
         let (key, prefix, selection) = (Some(key.into()), Prefix::default(), Selection::default());
         KvCommand::Get { key, end: None, raw: true, prefix, from_key: false, count_only: false, selection }

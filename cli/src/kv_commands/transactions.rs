@@ -1,4 +1,4 @@
-//! `ios txn`: a line of the interactive client as one atomic request.
+//! `ios txn`: runs a line in the syntax of the interactive client as one atomic request.
 
 use super::{insert_bytes, insert_metadata, outcomes_of};
 use crate::{

@@ -68,7 +68,8 @@ fn run_command(
                     runner.trigger(name(event.deleted), event.pair.key, event.revision);
                 }
             }
-            // The command needs only the latest state. That state is at least as new as the oldest retained revision.
+            // The command needs only the latest state, so missed changes do no harm. If the latest revision cannot be
+            // read, the oldest retained one serves as a lower bound.
             Err(Refusal::Compacted { oldest }) => {
                 notice("changes were missed, because they are compacted; the command runs as at the start");
                 let revision = latest(connection, keys).unwrap_or(oldest);
@@ -102,8 +103,8 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
         Some(WatchEvent::Ended { why: WatchEnd::Refused(refusal), .. }) => Err(refusal),
         Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) => unreachable!("the client is open"),
         None => {
-            // A watch would wait forever for a replaced cluster. A read shows whether the cluster answers at other
-            // addresses.
+            // If the cluster was replaced, the watch would wait forever. A read tests whether the original cluster
+            // still answers at another address.
             if connection.client.seems_replaced()
                 && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
             {
@@ -123,7 +124,7 @@ fn refused(from: Revision, refusal: &Refusal) -> CommandError {
     CommandError::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}"))
 }
 
-/// The current revision. A watch that starts after it misses no later change.
+/// The current revision. A watch that starts right after this revision misses no later change.
 fn latest(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, CommandError> {
     let request =
         encode(&[Operation::get(keys.first())]).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;

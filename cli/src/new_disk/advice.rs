@@ -1,5 +1,5 @@
-//! The complete command that replaces a disk, for the errors of `ios serve`. The core reports the fault, but knows
-//! neither paths nor addresses.
+//! Builds the complete command that replaces a disk, for the error messages of `ios serve`. The core reports the fault,
+//! but cannot build the command, because it knows neither paths nor addresses.
 
 use crate::{
     config::ClusterFile,
@@ -10,15 +10,15 @@ use iosdb_client::driver::ask_status;
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
 use iosdb_server::{DirectoryError, ServerError};
 
-/// The timeout per member in the search for a running one.
+/// The timeout per member while searching for a member that is running.
 const STATUS_TIMEOUT: Span = Span::millis(250);
 
 /// The data that is left in a member's directory.
 #[derive(Clone, Copy)]
 enum Leftovers {
     Nothing,
-    /// The directory has files, but the member cannot vote with them. They are moved aside, because they may be needed
-    /// to find the cause.
+    /// The directory has files, but the member cannot vote with them. The advice moves them aside, because they could
+    /// help to find the cause.
     Files,
 }
 
@@ -33,7 +33,7 @@ pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeComma
     replacement(leftovers, file, command)
 }
 
-/// Whether the other members cannot repair a directory with this error.
+/// Whether this error means damage that cannot be repaired from the other members.
 fn is_beyond_repair(error: &OpenError) -> bool {
     use JournalError::{ForeignSegment, Identity, IdentityMissing, IdentityOutdated, IdentityUnreadable, Retired};
     match error {

@@ -1,13 +1,13 @@
-//! A member with an empty data directory replaces its lost disk: it joins the cluster, catches up, and asks for the
-//! vote. `ios serve --join HOST:PORT --replace` does that at once, `replace = "auto"` after the old disk has been
-//! unreachable for `replace_after`.
+//! A member with an empty data directory replaces its lost disk: it joins the cluster, catches up, and asks to become a
+//! voter. With `ios serve --join HOST:PORT --replace` it asks at once. With `replace = "auto"` it asks after the old
+//! disk has been unreachable for `replace_after`.
 //!
-//! The directory is marked as joining before the member joins, and stays marked until it votes. So a restart continues
-//! the replacement. A disk that has lost its vote is a learner too, but has no mark, and so it never takes the vote
-//! back.
+//! The directory is marked as joining before the member joins, and stays marked until the disk is a voter. So the
+//! replacement continues after a restart. An old disk that was replaced is a learner too, but it has no mark, so it
+//! never tries to become a voter again.
 //!
 //! Safety does not depend on the old disk being unreachable: the leader changes the voters through the log, as for `ios
-//! member replace`. The wait gives the old disk time to come back before it loses its vote.
+//! member replace`. The wait gives the old disk time to come back before it is replaced.
 
 pub mod advice;
 mod silence;
@@ -84,7 +84,7 @@ pub fn await_cluster(
     if is_blank()? { iosdb_server::answer_probes_during(config, wait).map_err(CommandError::server)? } else { Ok(None) }
 }
 
-/// A disk that has joined and has not voted yet.
+/// A disk that has joined the cluster but is not a voter yet.
 pub struct NewDisk {
     global: Global,
     id: NodeId,
@@ -94,7 +94,7 @@ pub struct NewDisk {
     wait: VoteCondition,
 }
 
-/// What a new disk waits for before it gets the vote.
+/// What a new disk waits for before it becomes a voter.
 enum VoteCondition {
     /// The operator must run `ios member replace`.
     Operator,
@@ -105,7 +105,7 @@ enum VoteCondition {
 }
 
 impl NewDisk {
-    /// `None` if the directory took part in bootstrapping its cluster, or has already received its vote.
+    /// Returns `None` if the directory took part in bootstrapping its cluster, or has already become a voter.
     pub fn of(global: &Global, serve: &Serve, file: &ClusterFile, id: NodeId, data: &Path) -> Option<Self> {
         let wait = match file.replace {
             _ if serve.replace => VoteCondition::CaughtUp,
@@ -116,12 +116,12 @@ impl NewDisk {
         Directory::is_joining(data).then(|| Self { global: global.clone(), id, address, data: data.to_owned(), wait })
     }
 
-    /// Requests the vote when its condition is met, and returns once this disk is a voter.
+    /// Waits for the [`VoteCondition`], asks to make this disk a voter, and returns once it is one.
     pub fn get_vote(self) {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         loop {
             pause(POLL_INTERVAL);
-            // A member that is busy or stops does not answer. The next iteration retries.
+            // The member does not answer while it is busy or stopping. The next iteration retries.
             let Ok(own) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
             match own.role {
                 Role::Opening | Role::Bootstrapping | Role::Stopping => continue,

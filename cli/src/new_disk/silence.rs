@@ -1,30 +1,31 @@
 //! Measures how long the old disk of a member has been silent.
 //!
-//! No member knows this duration: each forgets its links when it restarts, and may have been partitioned itself. So the
-//! new disk polls the others, and counts only the time that it has observed without a gap. The true silence may be
-//! longer.
+//! No member knows this duration: a member forgets its connections when it restarts, and might itself have been
+//! partitioned. So the new disk polls the other members, and counts only the silence that it has observed without a
+//! gap. The true silence can be longer.
 
 use iosdb_core::{
     NodeId, NodeSet, QuorumSystem, Span, Time,
     message::{Role, Status},
 };
 
-/// The timer restarts if two observations are further apart, as after this machine was suspended.
+/// The timer restarts if two observations are further apart than this, for example after this machine was suspended.
 const GAP_MAX: Span = Span::secs(30);
 
 /// The state of the old disk at one moment, as reported by the other members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Observation {
-    /// The members that answer form a quorum of each phase, and the old disk is connected to none of them.
+    /// The members that answer form both a phase 1 and a phase 2 quorum, and the old disk is connected to none of them.
     Silent,
     /// The old disk is connected to this member.
     ConnectedTo(NodeId),
-    /// Too few members answer. The old disk may be connected to those that do not answer.
+    /// Too few members answer. The old disk might be connected to one of the others.
     NoQuorum,
 }
 
 impl Observation {
-    /// `own` is the status of the new disk. `all` may include it, and members of other clusters.
+    /// `own` is the status of the new disk. `all` can include that status and those of other clusters; both are
+    /// ignored.
     pub fn of<'a>(own: &Status, all: impl Iterator<Item = &'a Status>, quorums: &QuorumSystem) -> Self {
         let mut voters = NodeSet::EMPTY;
         for other in all.filter(|other| other.node != own.node && other.cluster == own.cluster) {
@@ -47,7 +48,8 @@ pub struct Silence {
 }
 
 impl Silence {
-    /// Records an observation. Unless the silence has lasted for `timeout`, the error names the reason to wait.
+    /// Records an observation. Succeeds once the silence has lasted for `timeout`. Until then, the error gives the
+    /// reason to keep waiting.
     pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
         let unbroken = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
         match observation {

@@ -10,13 +10,13 @@ use crate::{
 };
 use iosdb_core::{Configuration, NodeSet, message::Storage};
 
-/// The finding for a permanently lost quorum. `None` if the members whose data directory exists, or may exist, contain
-/// a quorum of each phase.
+/// The finding for a permanently lost quorum. `None` if the members that might still have their data directory form
+/// both a phase 1 and a phase 2 quorum.
 pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
         |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
     let gone: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
-    // The only copy of a member's data may be in its memory, and then it must not be stopped.
+    // A member whose directory is gone might hold the only copy of its data in memory, so it must not be stopped.
     let is_in_memory = |member: &PolledMember| {
         member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };

@@ -3,7 +3,8 @@
 //! There are three steps: `seal` on every machine whose disk is left, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
 //! directory, so that `ios restore` is the only way to create a cluster from a state, whatever its number of members.
-//! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is certain.
+//! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is known
+//! for certain.
 
 pub mod advice;
 pub mod arguments;
@@ -72,8 +73,8 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Checks that the configuration file lists all members that a disk knows of. An unlisted member could still be running
-/// unnoticed.
+/// Checks that the configuration file lists all members that a disk knows of. Otherwise a member could still be running
+/// without being noticed.
 fn check_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
     let file = connection::file(global)?;
@@ -98,7 +99,7 @@ fn unreadable(path: &Path, error: JournalError) -> CommandError {
     CommandError::new(Exit::Disk, format!("{}: {error}", path.display()))
 }
 
-/// The command that builds the file, with absolute paths where they can be printed.
+/// The `ios recover build` command line, with absolute paths where they can be printed.
 fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     let disks: Vec<String> = disks.iter().map(|disk| text(disk)).collect();
@@ -121,7 +122,7 @@ struct Disks {
     /// Members whose disks are missing.
     missing: NodeSet,
     is_whole: bool,
-    /// The time of the most recent write to any of the disks.
+    /// The time of the most recent write to any of the disks, in Unix nanoseconds.
     written: Option<u64>,
 }
 
@@ -220,7 +221,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         check_dead(global, disks.cluster)?;
         disks.recovery.give_up(dead);
         while disks.recovery.execute_next().is_some() {}
-        // The log may have reached a later epoch, whose voters include further missing disks.
+        // Replaying more of the log can reach a later epoch, which has other voters whose disks are missing too.
         let further = disks.recovery.missing();
         if !further.is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing.union(further)));
@@ -258,7 +259,7 @@ fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: Nod
     CommandError::new(Exit::NotDone, message)
 }
 
-/// Refuses to go on while a member of the old cluster may still run.
+/// Fails if a member of the old cluster might still be running.
 fn check_dead(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
     for member in members::ask_all(global)? {
         let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));

@@ -25,7 +25,7 @@ pub struct LineHelper {
     verbs: Vec<&'static str>,
     /// The commands of `ios`.
     root: Command,
-    /// A connection of its own, to find keys.
+    /// A separate connection, used to look up keys.
     connection: RefCell<Connection>,
     hinter: HistoryHinter,
 }
@@ -37,7 +37,7 @@ impl LineHelper {
         Self { verbs: verbs.chain(["help", "exit"]).collect(), root, connection, hinter: HistoryHinter::new() }
     }
 
-    /// The completions of the word `partial`, after the words `before` of the same command.
+    /// The completions of the word `partial`. `before` holds the earlier words of the same command.
     fn candidates(&self, before: &[String], partial: &str) -> BTreeSet<String> {
         let among =
             |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(partial)).map(Into::into).collect();
@@ -63,12 +63,12 @@ impl LineHelper {
     }
 }
 
-/// The names of the commands within `command` that its help lists.
+/// The names of the subcommands that the help of `command` lists.
 pub fn subcommands(command: &Command) -> impl Iterator<Item = &str> {
     command.get_subcommands().filter(|inner| !inner.is_hide_set() && inner.get_name() != "repl").map(Command::get_name)
 }
 
-/// Whether a key or a prefix follows these words of a command.
+/// Whether the next argument after `words` is a key or a prefix.
 fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String>) -> bool {
     let is_key = |argument: &clap::Arg| {
         argument.get_value_names().is_some_and(|names| names.iter().any(|name| name == "KEY" || name == "PREFIX"))
@@ -111,15 +111,15 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
             break;
         }
     }
-    // The editor inserts the common prefix of all candidates, which the unread keys may not share. Adding `partial`
-    // itself as a candidate prevents that.
+    // The editor inserts the common prefix of all candidates, but keys that were not fetched might not share that
+    // prefix. Adding `partial` itself as a candidate prevents the insertion.
     if !candidates.is_empty() {
         candidates.extend(if partial.is_empty() { Some(String::new()) } else { typed(partial.as_bytes(), false) });
     }
     candidates
 }
 
-/// The first keys with a prefix that are not before `from`, and whether more follow.
+/// One page of keys under `prefix`, starting at `from`. Also returns whether more keys follow.
 fn page(connection: &mut Connection, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool)> {
     let mut end = Vec::new();
     let range = Range { limit: KEYS_MAX, part: Part::Keys, ..Range::new(Keys::with_prefix(prefix, from, &mut end)) };

@@ -46,11 +46,11 @@ pub struct Program {
 pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
     let first = first.to_lowercase();
-    // The store's parser would treat the option in `delete --all` as a key. `update` accepts any words, as in the
-    // prototype.
+    // The store's parser would treat the option in `delete --all` as a key. `update` is exempt: it treats all words as
+    // data, as it did in the Go prototype.
     let is_foreign = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
     let foreign: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_foreign(word)).map(str::as_bytes).collect();
-    // Inside quotes, such a word is only part of a longer word, not an option.
+    // A `--word` inside quotes is only part of a longer argument, so it is not an option.
     let is_whole = |words: Vec<Vec<u8>>| words.iter().any(|word| foreign.contains(&word[..]));
     let has_option = first != "update" && !foreign.is_empty() && text::words(line).is_ok_and(is_whole);
     if is_request && !has_option {
@@ -74,8 +74,8 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
         Ok(arguments) => Some(program(words, arguments.command)),
         Err(help) if !help.use_stderr() => Some(ParsedLine::Help(help.to_string().trim_end().to_owned())),
         Err(_) if is_request || first == "if" => None,
-        // The store's parser reports errors in its own commands. For commands of other programs, the command-line
-        // parser has better advice.
+        // Errors in the store's own commands are left to the store's parser. For `etcdctl` and `redis-cli` commands,
+        // the command-line parser has better advice.
         Err(_) if !has_option && VERBS.iter().any(|verb| verb.name == first) => None,
         Err(error) => Some(ParsedLine::Invalid(one_line(&error))),
     }
@@ -165,11 +165,11 @@ fn outcome(command: &Command, status: ExitStatus) -> Exit {
     let known = [Exit::Usage, Exit::NotDone, Exit::Unknown, Exit::Unreachable, Exit::Unhealthy];
     match children::code(status) {
         0 => Exit::Ok,
-        // Ctrl-C is the normal way to end a long-running command. For any other command it is a failure.
+        // Ctrl-C is the normal way to end a long-running command. For any other command, Ctrl-C counts as a failure.
         _ if is_long_running && status.signal() == Some(SIGINT) => Exit::Ok,
         // The exit code may come from the user's command that ran under the lock.
         _ if matches!(command, Command::Claim(_)) => Exit::Error,
-        // As for requests, "key not found" is an answer and not an error.
+        // As with store requests, "key not found" is an answer and not an error.
         code if code == Exit::False as i32 => Exit::Ok,
         code => known.into_iter().find(|exit| *exit as i32 == code).unwrap_or(Exit::Error),
     }

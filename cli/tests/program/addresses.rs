@@ -64,7 +64,7 @@ fn wrong_port_is_reported_before_the_timeout() {
 }
 
 #[test]
-fn a_member_among_several_needs_its_id() {
+fn id_is_required_if_the_configuration_lists_several_members() {
     let cluster = Cluster::prepare(2, "");
     // Reserved for documentation, so no machine has this address.
     cluster.edit_config(|text| text.replace(&cluster.addresses[0].to_string(), "192.0.2.1"));

@@ -77,7 +77,7 @@ fn replacement_resumes_after_a_restart_only_with_a_quorum() {
 }
 
 #[test]
-fn an_empty_directory_waits_while_the_old_one_is_in_use() {
+fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     let cluster = Cluster::start(3, AUTO);
     cluster.ios(&["health"]);
     let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
@@ -110,7 +110,7 @@ fn members_without_any_data_wait_until_each_is_formatted() {
 }
 
 #[test]
-fn init_is_refused() {
+fn init_flag_is_refused_with_automatic_replacement() {
     let cluster = Cluster::prepare(3, AUTO);
     for data in [cluster.root.path().join("empty"), cluster.data(0)] {
         let refused = cluster.command(&["serve", "--id", "0", "--init"]).arg("--data").arg(&data).output().unwrap();

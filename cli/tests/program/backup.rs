@@ -69,7 +69,7 @@ fn restored_cluster_continues_above_old_revisions_and_tokens() {
     let last = token(&old);
     assert!(last > before);
 
-    // The new cluster may have other members.
+    // The new cluster can have different members from the old one.
     let new = restored(5, &file, &[]);
     assert_eq!(new.ios(&["get", "a"]), "2\n");
     let (_, errors, exit) = ios(&new, &["watch", "--from", &before.to_string()]);
@@ -233,7 +233,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
     old.ios(&["put", "a", "2"]);
     let second = back_up(&old, &[]);
 
-    // The last member is restored from another backup, or is a new one.
+    // The last member is either restored from a different backup, or formatted with `ios init`.
     for is_restored in [true, false] {
         let mut new = blank(3);
         assert_eq!([0, 1].map(|id| restore(&new, id, &first, &[]).2), [0, 0]);
@@ -261,7 +261,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
 }
 
 #[test]
-fn a_backup_holds_all_acknowledged_writes_whatever_member_dies() {
+fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let value = "x".repeat(100_000);
@@ -369,7 +369,7 @@ fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
     shell.env("IOS_CONFIG", cluster.config()).env("IOS_TIMEOUT", "20s").current_dir(cluster.root.path());
-    // A failure within a pipeline counts too, and `sh` may lack `pipefail`.
+    // A failure inside a pipeline must count too. `sh` might lack `pipefail`, so a marker file records it.
     let script = format!("IOS() {{ '{IOS}' \"$@\" || ! touch failed; }}; rm -f failed\n{line}\ntest ! -e failed");
     let (output, errors, exit) = printed(shell.args(["-ec", &script]).output().unwrap());
     (output + &errors, exit)
@@ -457,8 +457,8 @@ fn interrupted_backup_leaves_no_partial_file() {
     assert!(left.len() == 2 && left.contains(&"film.1.part".to_owned()), "{left:?}");
 }
 
-/// Runs the page's commands in their order. The second part restores a cluster from the backup that the first part
-/// takes.
+/// Runs the commands of `docs/backup.md` in order. The page's second part restores a cluster from the backup that its
+/// first part takes.
 #[test]
 fn backup_page_commands_work() {
     let old = Cluster::start(3, "");
@@ -473,7 +473,7 @@ fn backup_page_commands_work() {
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stdout));
         String::from_utf8(output.stdout).unwrap()
     };
-    // Ids, dates and sizes differ each time. Revisions do not.
+    // Ids, dates and sizes differ between runs, so they are left out of the comparison. Revisions are compared.
     let is_fixed = |word: &&str| !word.contains(|letter: char| letter.is_ascii_digit()) || word.len() == 1;
     let fixed = |text: &str| text.split_whitespace().filter(is_fixed).collect::<Vec<_>>().join(" ");
     for (command, expected) in transcript(PAGE) {
@@ -533,7 +533,7 @@ fn a_backup_is_not_written_to_a_terminal_that_is_named_by_its_path() {
 }
 
 #[test]
-fn waiting_claims_and_registrations_end_when_a_restored_cluster_replaces_their_own() {
+fn waiting_claims_and_registrations_end_when_their_cluster_is_replaced_by_a_restore() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);

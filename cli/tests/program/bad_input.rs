@@ -1,4 +1,4 @@
-//! Wrong input from operators and from the network: a clear error or a closed connection, and all members stay alive.
+//! Bad input from operators or from the network causes a clear error or a closed connection. No member crashes.
 
 use crate::fixture::{Cluster, IOS, clean, eventually, own_address};
 use iosdb_core::{
@@ -35,7 +35,7 @@ pub fn check_refusal(command: &mut Command, code: i32, words: &[&str]) {
     assert!(output.stdout.is_empty(), "nothing on stdout");
 }
 
-/// Writes a configuration with one member on addresses of its own.
+/// Writes a configuration with one member, on addresses that no other test uses.
 fn config(directory: &Path, settings: &str) -> String {
     let (peer, client) = (own_address(), own_address());
     let member = format!("[[member]]\nid = 0\npeer = \"{peer}:7100\"\nclient = \"{client}:7200\"\n");
@@ -172,7 +172,7 @@ fn an_unreadable_data_directory_is_refused() {
         command
     };
     fs::set_permissions(cluster.data(0), fs::Permissions::from_mode(0o000)).unwrap();
-    // Root can read every directory.
+    // This check is skipped for root, which can read every directory.
     if fs::read_dir(cluster.data(0)).is_err() {
         check_refusal(&mut serve(), 2, &["cannot read data directory", "permission"]);
     }
@@ -307,7 +307,7 @@ fn garbage_on_both_ports_only_closes_its_connections() {
     (0..3).for_each(|id| assert_eq!(cluster.wait(id), Some(0)));
 }
 
-/// A frame with a length of a hundred megabytes and a valid header checksum.
+/// A frame whose header claims a length of 100 MiB, and has a valid checksum.
 fn huge<M: Framed>(message: &M) -> Vec<u8> {
     let mut frame = Encoder::default().encode(message).unwrap().concat();
     frame[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
@@ -321,7 +321,7 @@ fn huge<M: Framed>(message: &M) -> Vec<u8> {
 fn closed(address: SocketAddr, bytes: &[u8]) {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    // The member may close the connection before everything is written.
+    // The member might close the connection before everything is written.
     let _ = socket.write_all(bytes);
     loop {
         match socket.read(&mut [0; 1024]) {

@@ -1,4 +1,4 @@
-//! `ios bench run` and `ios bench sweep` at real members: every option has the documented effect.
+//! `ios bench run` and `ios bench sweep` against real members: every option has the documented effect.
 
 use crate::fixture::{Cluster, IOS, assert_success, clean, eventually};
 use rustix::process::Signal;
@@ -119,7 +119,7 @@ fn unknown_outcomes_are_counted_separately() {
     command.args(["--warm-up", "0s", "--timeout", "300ms"]).stdout(Stdio::piped());
     let child = command.spawn().unwrap();
     eventually("puts are made", || cluster.status(0).is_some_and(|status| status.revision.0 > 100));
-    // The pause outlasts the timeout of the requests in flight, and that of the requests after them.
+    // The pause is longer than two timeouts: that of the requests in flight, and that of the requests sent next.
     cluster.signal(0, Signal::STOP);
     std::thread::sleep(Duration::from_millis(900));
     cluster.signal(0, Signal::CONT);

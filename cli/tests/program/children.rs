@@ -77,7 +77,7 @@ fn descendants_end_when_the_holder_is_killed() {
 }
 
 #[test]
-fn descendants_end_when_the_holder_is_stopped() {
+fn descendants_end_when_the_holder_is_suspended() {
     let (_cluster, mut holder) = assert_no_job_survives(|_, holder| holder.signal(Signal::STOP));
     holder.signal(Signal::CONT);
     assert_eq!(holder.exit_code(), Some(10));
@@ -116,7 +116,7 @@ fn unrefreshed_lock_sends_sigterm_and_fails() {
 #[test]
 fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
     let (cluster, _) = one_member();
-    // With this library, `kill` fails as it does for a process that `sudo` has started.
+    // With this library preloaded, `kill` fails as it would for a process started by `sudo`.
     let source = "#include <errno.h>\nint kill(int pid, int signal) { errno = EPERM; return -1; }";
     fs::write(cluster.root.path().join("refuse.c"), source).unwrap();
     let mut cc = Command::new("cc");
@@ -135,7 +135,7 @@ fn a_process_that_cannot_be_killed_keeps_the_lock_and_is_reported() {
 
 #[test]
 fn a_command_that_cannot_run_is_an_error_before_the_wait() {
-    // No member runs, so a command that waits never ends.
+    // No member is running, so a command that started to wait would never end.
     let cluster = Cluster::prepare(1, "");
     let root = cluster.root.path();
     fs::write(root.join("plain"), "").unwrap();
@@ -184,7 +184,7 @@ fn copy_program(to: &Path) {
 }
 
 #[test]
-fn watch_stops_its_command_but_not_a_started_service() {
+fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
     let (cluster, _) = one_member();
     for signal in [Signal::TERM, Signal::KILL] {
         let _ = fs::remove_file(cluster.root.path().join("pids"));
@@ -223,7 +223,7 @@ fn a_command_gets_the_standard_input_and_no_descriptor_of_the_guard() {
 }
 
 #[test]
-fn a_filter_of_the_output_finishes_after_the_command_has_ended() {
+fn an_output_filter_can_finish_after_the_command_has_ended() {
     let (cluster, _) = one_member();
     let script = "mkfifo pipe; (read line; sleep 0.1; echo $line > log) < pipe & exec > pipe; echo last";
     assert_eq!(outcome(&cluster, &["lock", "job", "--", "sh", "-c", script]), (0, String::new()));

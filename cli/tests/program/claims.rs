@@ -1,4 +1,4 @@
-//! `ios lock` and related commands at real members: a lock is exclusive while a command runs under it.
+//! `ios lock` and related commands against real members. A lock is exclusive while its command runs.
 
 use crate::fixture::{Cluster, assert_success, eventually, pages::transcript};
 use rustix::process::{Pid, Signal, kill_process};
@@ -54,7 +54,7 @@ impl Drop for Running {
     }
 }
 
-/// A command that runs in the cluster's directory. The options for the cluster come before `--`.
+/// A command that runs in the cluster's directory. The cluster's options are inserted before any `--`.
 pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
     let mut command = cluster.command(&arguments[..1]);
     command.args(&arguments[1..]).current_dir(cluster.root.path());
@@ -67,7 +67,7 @@ pub fn outcome(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     (running.exit_code().expect("no signal ends it"), running.stderr())
 }
 
-/// The lines of a file in the cluster's directory, as soon as it has `count` of them.
+/// Waits until a file in the cluster's directory has `count` lines, and returns its lines.
 pub fn wait_for_lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String> {
     let read = || fs::read_to_string(cluster.root.path().join(file)).unwrap_or_default();
     eventually(&format!("{file} has {count} lines"), || read().matches('\n').count() >= count);
@@ -134,7 +134,7 @@ fn lock_wait_times_out() {
 }
 
 #[test]
-fn a_signal_ends_a_command_that_is_stopped() {
+fn sigterm_ends_a_suspended_command() {
     let (cluster, file) = one_member();
     let script = format!("echo $$ > {}; kill -STOP 0; sleep 60", file.display());
     let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
@@ -248,7 +248,7 @@ fn mismatched_permit_count_is_an_error() {
 }
 
 #[test]
-fn a_name_with_data_below_it_gets_advice_that_keeps_the_data() {
+fn lock_name_that_prefixes_other_keys_gets_advice_that_deletes_nothing() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "deploy/version", "7"]);
     for arguments in [&["lock", "deploy", "--", "true"][..], &["leader", "deploy"]] {

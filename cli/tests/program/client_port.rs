@@ -1,4 +1,4 @@
-//! Every address for clients speaks the native protocol, gRPC and HTTP. The `metrics` address serves no keys.
+//! Every client address speaks the native protocol, gRPC and HTTP. The `metrics` address serves no keys.
 
 use crate::{
     fixture::{Cluster, connect, eventually},
@@ -17,7 +17,7 @@ use std::{
     task::Poll,
 };
 
-/// One call of gRPC on a new connection.
+/// Makes one gRPC call on a new connection.
 fn call<R: Message + Default>(address: SocketAddr, method: &str, request: &impl Message) -> Result<R, CallError> {
     let (mut socket, mut client) = (connect(address), Client::new(&format!("http://{address}")));
     let mut call = client.open(method, &[]).unwrap().expect("a new connection takes a call");
@@ -51,7 +51,8 @@ fn assert_speaks_all(address: SocketAddr) {
     }
 }
 
-/// A cluster of one with the key `a`, and with an additional address for each of `keys`, on ports from 7201 on.
+/// Starts a one-member cluster that stores the key `a`. For each configuration key in `keys`, the member gets an extra
+/// address, on ports from 7201 upwards.
 fn start(keys: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare_as(1, |hosts| {
         let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(keys.iter().copied().zip(7201..));
@@ -75,7 +76,7 @@ fn client_address_is_enough_for_all_protocols() {
 }
 
 #[test]
-fn further_addresses_serve_the_same_and_metrics_serves_no_keys() {
+fn extra_addresses_serve_all_protocols_but_the_metrics_address_serves_no_keys() {
     let cluster = start(&["http", "etcd", "metrics"]);
     let [http, etcd, metrics] = [7201, 7202, 7203].map(|port| SocketAddr::from((cluster.addresses[0], port)));
     assert_speaks_all(http);

@@ -1,4 +1,4 @@
-//! `ios cluster`: changes settings of a running cluster, which all members remember.
+//! `ios cluster` changes the settings of a running cluster, and all members remember them across restarts.
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::driver::ask;

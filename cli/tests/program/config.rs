@@ -21,7 +21,7 @@ fn printed(output: &Output) -> String {
 fn every_preset_starts_a_working_cluster() {
     for preset in ["simple", "delegated", "fpaxos"] {
         let example = printed(&config(&["example", "--preset", preset], &[]));
-        // `Cluster` adds members with addresses of this test.
+        // Only the example's settings are used. `Cluster` adds the members, with this test's addresses.
         let settings = example.split_once("[[member]]").unwrap().0;
         let cluster = Cluster::start(3, settings);
         cluster.leader();
@@ -137,7 +137,7 @@ fn an_example_has_a_member_on_each_host() {
 }
 
 #[test]
-fn an_option_that_names_the_cluster_overrides_both_variables_also_for_children() {
+fn cluster_options_override_environment_variables_in_child_commands_too() {
     let [staging, production] = ["staging", "production"].map(|name| {
         let cluster = Cluster::start(1, "");
         cluster.leader();

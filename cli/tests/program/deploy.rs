@@ -31,7 +31,7 @@ fn every_command_in_deploy_is_valid() {
         assert_eq!(calls.len(), count, "{name}: {calls:?}");
         for mut call in calls {
             for word in &mut call {
-                // A shell or systemd replaces this word.
+                // Stand-in for a variable that a shell or systemd would expand.
                 if word.starts_with('$') {
                     *word = "0".to_owned();
                 }

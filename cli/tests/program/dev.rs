@@ -21,7 +21,7 @@ fn a_terminal_that_hangs_up_leaves_no_temporary_data() {
 }
 
 #[test]
-fn named_data_and_other_settings_are_kept() {
+fn explicit_data_directory_is_kept_and_config_settings_apply() {
     let root = tempfile::tempdir().unwrap();
     let data = root.path().join("cluster");
     // `ios dev` takes the settings of this file, but not the addresses of its members.

@@ -150,7 +150,7 @@ fn members_that_are_all_down_are_known_from_the_configuration() {
 }
 
 #[test]
-fn two_clusters_are_not_taken_for_one() {
+fn two_clusters_are_not_mistaken_for_one() {
     let clusters = [Cluster::start(1, ""), Cluster::start(1, "")];
     clusters.iter().for_each(|cluster| _ = cluster.leader());
     let endpoints = clusters.each_ref().map(|cluster| cluster.client_address(0).to_string()).join(",");

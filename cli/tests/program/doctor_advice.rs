@@ -7,7 +7,7 @@ use std::{
     net::{SocketAddr, TcpListener},
 };
 
-/// Follows an advice of the form "write KEY = VALUE for member ID into FILE".
+/// Follows advice of the form "write KEY = VALUE for member ID into FILE".
 fn apply_config_advice(finding: &str) {
     let (setting, rest) = finding.split_once("write ").unwrap().1.split_once(" for member ").unwrap();
     let (id, rest) = rest.split_once(" into '").unwrap();

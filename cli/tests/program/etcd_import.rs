@@ -1,4 +1,4 @@
-//! `ios import --etcd`: from another cluster of Ios, which speaks the same protocol.
+//! `ios import --etcd`, with another Ios cluster as the source, because Ios speaks etcd's protocol too.
 
 use crate::fixture::{
     Cluster, eventually,
@@ -55,7 +55,7 @@ fn import_copies_keys_changes_and_leases() {
     assert_eq!((code, answer.trim()), (Some(0), &*last));
     let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(keys(&from), keys(&to));
-    // A client that knows a revision of etcd must read again.
+    // A client with a cached etcd revision gets an error, and must read again.
     let old = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&old.stderr).contains("compacted"));
 }
@@ -107,7 +107,7 @@ fn import_errors_name_their_cause() {
         (format!("https://{nobody}:1"), 2, "needs --cacert"),
         (format!("ftp://{nobody}:1"), 2, "begins with http:// or https://"),
         ("nowhere".to_owned(), 2, "is not an address"),
-        // The port for members speaks another protocol.
+        // The peer port speaks another protocol.
         (format!("http://{}", to.peer_address(0)), 6, "etcd: "),
     ] {
         let (code, printed) = printed(&source);

@@ -1,4 +1,4 @@
-//! Clients of etcd that watch and write while members are killed and restarted. They speak JSON, and fail over as the
+//! etcd clients that watch and write while members are killed and restarted. They speak JSON, and fail over as the
 //! client libraries do: they resume from the revision after the last event.
 
 use crate::fixture::{Cluster, eventually};
@@ -18,7 +18,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(7);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const TEST_TIMEOUT: Duration = Duration::from_secs(100);
 const WRITES_MIN: u64 = 20;
-/// The key and the final value that is written, in base64.
+/// The watched key, and the last value written to it, both in base64.
 const KEY: &str = "aw==";
 const LAST: &str = "ZW5k";
 
@@ -44,7 +44,7 @@ fn put(members: &[SocketAddr], value: &str) {
 /// The events that a watch has seen.
 #[derive(Default)]
 struct WatchState {
-    /// The version of the key, which is the number of events.
+    /// The version of the key, which equals the number of events seen.
     version: u64,
     revision: u64,
     /// The highest revision that a progress notification has reported.
@@ -80,7 +80,7 @@ fn watch(members: &[SocketAddr]) -> (u64, usize) {
         let create = json!({"create_request": {"key": KEY, "start_revision": seen.revision + 1}});
         let body = create.to_string() + &json!({"progress_request": {}}).to_string().repeat(20);
         let Ok(socket) = post(*address, "/v3/watch", &body, IDLE_TIMEOUT) else { continue };
-        // Each message is one line. The lines between them are the chunk lengths of HTTP.
+        // Each message is one line. The lines between them are HTTP chunk lengths.
         for line in BufReader::new(socket).lines().map_while(Result::ok).filter(|line| line.starts_with('{')) {
             // The last line before a member dies may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };

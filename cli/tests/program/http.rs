@@ -1,4 +1,4 @@
-//! The HTTP interface at real members: health, keys and values, and text commands.
+//! The HTTP interface of real members: health, keys and values, and text commands.
 
 pub use crate::fixture::http::{ask, get};
 use crate::fixture::{
@@ -17,7 +17,7 @@ fn status(address: SocketAddr, line: &str, headers: &str, body: &[u8]) -> u16 {
     ask(address, line, headers, body).0
 }
 
-/// A cluster of one member that leads, and its HTTP address.
+/// Starts a one-member cluster and waits for it to lead. Returns the cluster and its HTTP address.
 pub fn single() -> (Cluster, SocketAddr) {
     let cluster = Cluster::start(1, "");
     cluster.leader();
@@ -204,7 +204,8 @@ fn b4_idle_connections_do_not_block_health_and_metrics() {
     let mut crowd = Vec::new();
     for number in 0..300 {
         let mut socket = connect(address);
-        // One third is idle after a request, one third has sent half a request, one third sends nothing.
+        // One third of the connections are idle after a request, one third send half a request, and one third send
+        // nothing.
         match number % 3 {
             0 => {
                 socket.write_all(b"GET /version HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();

@@ -22,7 +22,7 @@ fn stop(cluster: &mut Cluster, id: u8) {
     assert_eq!(cluster.wait(id), Some(0));
 }
 
-/// The last file that contains `text`, and its offset there.
+/// The last file in `directory` that contains `text`, and the offset of `text` in that file.
 pub fn find(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let found = files.filter_map(|path| {
@@ -96,7 +96,7 @@ fn a_directory_without_data_is_refused() {
     let (code, text) = ios(&["init", "--data"], &data);
     assert_eq!(code, 0, "{text}");
     assert_eq!(ios(&["fsck"], &data).0, 0);
-    // An interrupted update leaves one copy that differs from the others. If all copies differ, the identity is lost.
+    // One damaged copy could come from an interrupted update. With all copies damaged, the identity is lost.
     let identity = data.join("identity");
     let mut bytes = fs::read(&identity).unwrap();
     (0..5).for_each(|slot| bytes[slot * 4096 + 40] ^= 0xff);

@@ -115,7 +115,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
     terminal.type_in("lock job -- echo \"the lock is held\"\r");
     terminal.expect("\nthe lock is held\nEnter command: ");
     terminal.type_in("help\r");
-    // Waits for the next prompt, because before it the terminal driver would consume Ctrl-D.
+    // Waits for the next prompt, because the terminal driver would consume a Ctrl-D typed earlier.
     terminal.expect("help, exit: this text, the end\n\nEnter command: ");
     terminal.type_in("\u{4}");
     assert_eq!(terminal.child.wait().unwrap().code(), Some(0));
@@ -147,7 +147,7 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
         let (answer, code) = run(line);
         assert!(answer.contains(part) && code == Some(0), "{line}: {code:?}, {answer}");
     }
-    // A loaded machine may have findings.
+    // On a busy machine, the doctor might report findings.
     assert!(matches!(run("doctor"), (answer, Some(0 | 8)) if !answer.is_empty()));
     for (line, part) in [
         ("staus", "did you mean status?"),
@@ -176,7 +176,7 @@ fn the_tab_key_completes_keys_folder_by_folder() {
     for (keys, shown) in [
         ("get c\tz\t\r", "get conf/zone\nz\n"),
         ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
-        // All the keys that one completion reads begin with `a`.
+        // One completion reads only keys that begin with `a`, but it must not insert `a`, because `b` exists too.
         ("get conf/m\t\tb\r", "get conf/many/b\ny\n"),
         ("ls conf/zone --keys\t\r", "ls conf/zone --keys-only\nconf/zone\n\n"),
         ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
@@ -303,7 +303,7 @@ impl Terminal {
         self.keys.write_all(keys.as_bytes()).unwrap();
     }
 
-    /// Waits until the screen shows this text, then takes the recorded output.
+    /// Waits until the screen shows this text, then returns and clears the recorded output.
     fn expect(&mut self, text: &str) -> Vec<u8> {
         let begun = Instant::now();
         loop {
@@ -450,7 +450,7 @@ fn the_read_mode_decides_which_member_answers() {
             participant.is_empty()
         );
         assert_eq!(answer.status.code(), Some(if participant.is_empty() { 4 } else { 0 }));
-        // Followers learn of the commit with the next heartbeat. Until then a stale read may not find the key.
+        // Followers learn of the commit with the next heartbeat. Until then a stale read might not find the key.
         eventually("a stale read sees the write", || get("stale").stdout == b"v\n");
         assert_eq!(cluster.command(&["put", "k", "w", "--read", "stale"]).output().unwrap().status.code(), Some(2));
         assert_eq!(get("fresh").status.code(), Some(2));

@@ -1,4 +1,4 @@
-//! Clients of etcd's JSON gateway at a real member.
+//! Tests etcd's JSON gateway against a real member.
 
 use crate::{
     fixture::{
@@ -18,7 +18,7 @@ fn post(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
 }
 
 #[test]
-fn keys_written_in_json_are_those_of_ios() {
+fn keys_written_through_the_json_gateway_are_visible_to_ios() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let follower = cluster.etcd_address((leader + 1) % 3);

@@ -1,5 +1,5 @@
-//! The key-value commands at a real member: values are any bytes, long lists are complete, and all examples in the help
-//! work.
+//! The key-value commands against a real member: values are any bytes, long lists are complete, and all examples in the
+//! help work.
 
 use crate::fixture::{Cluster, TIMEOUT, assert_success, connect};
 use std::{
@@ -36,7 +36,7 @@ fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
     (String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap(), status.code().unwrap())
 }
 
-/// Writes keys from `k00000` on, a thousand with each line of a pipe.
+/// Writes [`KEYS`] keys from `k00000` upwards, a thousand per line of piped input.
 fn fill(cluster: &Cluster) {
     let keys: Vec<String> = (0..KEYS).map(|key| format!("put k{key:05} {key}")).collect();
     let lines: String = keys.chunks(1000).map(|keys| keys.join("; ") + "\n").collect();
@@ -105,7 +105,7 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     assert_eq!((json["pairs"].as_array().unwrap().len(), &json["more"]), (KEYS, &false.into()));
     assert_eq!(json["pairs"][KEYS - 1]["value"], (KEYS - 1).to_string());
 
-    // A list in a request with other commands has only one page, and says so.
+    // A list that shares a request with other commands gets only its first page, and an error says so.
     let output = run(&cluster, &[], b"count; print\n");
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.starts_with("100000; k00000, 0\n") && text.contains("error: there are more"), "{:.200}", text);
@@ -119,7 +119,7 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
 }
 
 #[test]
-fn lists_counts_and_deletions_keep_to_a_prefix() {
+fn lists_counts_and_deletions_are_limited_to_a_prefix() {
     let cluster = single();
     fill(&cluster);
     let check = |arguments: &[&str], expected: &str| {
@@ -202,7 +202,7 @@ fn the_examples_in_the_help_run() {
     ] {
         let help = cluster.ios(&[&command.split(' ').collect::<Vec<_>>()[..], &["--help"]].concat());
         let examples = help.lines().skip(1).take_while(|line| line.starts_with("  "));
-        // Tests of `ios import --etcd` run the examples that need an etcd.
+        // The examples that need an etcd are left to the tests of `ios import --etcd`.
         let examples: Vec<&str> = examples.map(str::trim).filter(|example| !example.contains("--etcd")).collect();
         assert!(!examples.is_empty(), "{help}");
         script.push_str("ios put greeting hello; ios put -- -key-that-begins-with-a-hyphen 1\n");
@@ -224,7 +224,7 @@ fn the_examples_in_the_help_run() {
 }
 
 #[test]
-fn a_prefix_is_given_as_in_etcdctl_or_as_a_value_and_an_empty_one_deletes_nothing() {
+fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() {
     let cluster = single();
     cluster.ios(&["txn", "set a/1 x; set a/2 y; set b z; set c w"]);
     let run = |line: &str| ios(&cluster, &line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());

@@ -129,8 +129,8 @@ impl Clients {
     }
 }
 
-/// One client with its part of the history. `kept` lists the keys that were written once, with an acknowledgement, and
-/// never again.
+/// One client with its part of the history. `kept` lists the keys whose only write was acknowledged, so they must
+/// survive.
 struct Worker {
     number: u64,
     client: Driver,
@@ -155,7 +155,7 @@ impl Worker {
         }
     }
 
-    /// Runs one random request. Returns whether it was done.
+    /// Runs one random request. Returns whether it succeeded.
     fn work(&mut self) -> bool {
         self.count += 1;
         if self.count.is_multiple_of(10) {
@@ -209,7 +209,7 @@ impl Worker {
     }
 }
 
-/// All keys that a new client finds after the restart, with its part of the history.
+/// Lists all keys with a new client after the restart. Returns that client's history, and the keys.
 fn read_everything(addresses: &[String]) -> (History, Vec<String>) {
     let mut reader = Worker::new(CLIENTS, addresses);
     let begun = Instant::now();

@@ -1,4 +1,5 @@
-//! Disk replacement: a member that has lost its disk rejoins with an empty one, which inherits the vote.
+//! Disk replacement: a member that has lost its disk rejoins with an empty disk, which replaces the lost one as a
+//! voter.
 
 use crate::fixture::{
     Cluster, IOS, eventually,
@@ -48,12 +49,12 @@ fn a_replacement_continues_after_a_restart() {
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    // If the `JOINING` file remained, this disk would take the vote back after being replaced itself.
+    // If the `JOINING` file remained, this disk would try to become a voter again after a later replacement.
     eventually("it is no longer marked as new", || !Directory::is_joining(&cluster.data(lost)));
 }
 
 #[test]
-fn a_disk_that_was_replaced_does_not_ask_for_its_vote() {
+fn a_replaced_disk_does_not_ask_to_become_a_voter_again() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let (id, old) = ((cluster.leader() + 1) % 3, cluster.root.path().join("old"));
@@ -91,7 +92,7 @@ fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
 }
 
 #[test]
-fn an_operator_decides_when_a_new_disk_gets_its_vote() {
+fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
     let (lost, leader) = lose_follower(&mut cluster);

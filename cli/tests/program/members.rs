@@ -81,13 +81,14 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
         cluster.start_member(id);
         assert_eq!(cluster.wait(id), Some(0), "a removed member does not run again");
     }
-    // The file still lists the removed members.
+    // The configuration file still lists the removed members.
     cluster.ios(&["health"]);
     leaving.into_iter().for_each(|id| cluster.remove_machine(id));
     let staying = voters(&cluster);
     assert!(staying.len() == 3 && leaving.iter().all(|id| !staying.contains(id)), "{staying:?}");
 
-    // Any two of the three are a quorum, and each starts with a file that lists the present members.
+    // Any two of the three members form a quorum. Each restarts with a configuration file that lists the current
+    // members.
     for id in staying {
         cluster.kill(id);
         cluster.ios(&["put", "a", "1"]);
@@ -95,7 +96,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
     }
     load.finish(&cluster);
 
-    // Recovery must not overlook members that run.
+    // `ios recover` must not overlook a running member that the configuration file does not list.
     cluster.kill(3);
     cluster.remove_machine(4);
     let (code, why) = refusal(&cluster, &["recover", "seal", cluster.data(3).to_str().unwrap()]);
@@ -118,7 +119,7 @@ fn client_discovers_new_members_when_its_only_endpoint_dies() {
 fn every_member_moves_to_other_ports() {
     let mut cluster = Cluster::start(3, "");
     let load = Load::start(&cluster);
-    // The leader moves last, so that a client may stay on its first connection until then.
+    // The leader moves last, so that a client can stay on its first connection until then.
     let leader = cluster.leader();
     let idle = Store::new(cluster.client_addresses(), Duration::from_secs(10)).unwrap();
     idle.put(b"idle", b"before").unwrap();
@@ -147,7 +148,7 @@ fn every_member_moves_to_other_ports() {
 }
 
 #[test]
-fn a_single_member_gets_a_second_only_by_force() {
+fn adding_a_second_member_requires_force() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     join(&mut cluster);
@@ -173,7 +174,7 @@ fn a_change_that_cannot_work_is_refused_with_its_reason() {
         (&["member", "move", "7", "--peer", "127.0.0.1:1"], 2, "n7 is not a member"),
         (&["member", "move", "0", "--peer", &taken], 4, "would both have the address"),
         (&["member", "remove", "0", "1", "2"], 4, "not done"),
-        // The dead member would be part of every quorum.
+        // After this removal, every quorum would need the dead member.
         (&["member", "remove", &other], 4, "quorum"),
     ] {
         let refused = refusal(&cluster, arguments);
@@ -181,7 +182,7 @@ fn a_change_that_cannot_work_is_refused_with_its_reason() {
     }
     assert_eq!(voters(&cluster), [0, 1, 2]);
 
-    // A member that is removed while it is down learns of that when it comes back.
+    // A member that is removed while it is down learns of its removal when it comes back.
     cluster.ios(&["member", "remove", &dead.to_string()]);
     cluster.start_member(dead);
     assert_eq!(cluster.wait(dead), Some(0));

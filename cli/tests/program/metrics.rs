@@ -68,7 +68,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     assert_eq!(code, 200);
     let before = read_metrics(&page);
     assert!(before.values().all(|(kind, samples)| !samples.is_empty() || kind == "counter"), "{page}");
-    // Over HTTP and over the client protocol.
+    // Sends requests over HTTP and over the native protocol.
     for value in 0..5 {
         assert_eq!(get(address, &format!("/request/update/A/{value}")).0, 200);
     }

@@ -1,4 +1,4 @@
-//! Every persistence mode: a member that is killed three times has all acknowledged writes, over many log segments.
+//! Every persistence mode: a member that is killed three times keeps all acknowledged writes, across many segments.
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::driver::Driver;

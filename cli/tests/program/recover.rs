@@ -10,7 +10,7 @@ use std::{fs, process::Command};
 
 const PAGE: &str = include_str!("../../../docs/recovery.md");
 
-/// Runs a line in a shell, and returns what it prints and its exit code.
+/// Runs a line in a shell, and returns its output and exit code.
 fn run(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
@@ -29,7 +29,7 @@ fn recover(cluster: &Cluster, arguments: &str) -> (String, i32) {
     run(cluster, &format!("{} recover {arguments} --config ios.toml", IOS))
 }
 
-/// The commands that a command of Ios prints as the next step.
+/// The commands that an `ios` command has printed as the next step.
 fn next(printed: &str) -> Vec<&str> {
     printed.lines().filter_map(|line| line.strip_prefix("  ")).collect()
 }

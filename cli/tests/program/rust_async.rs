@@ -1,4 +1,4 @@
-//! The async Rust client at real members: its examples, its streams, and futures that are dropped.
+//! The async Rust client against real members: its examples, its streams, and futures that are dropped.
 
 #[path = "../../../runtime/client/examples/lock_and_watch.rs"]
 #[allow(dead_code, reason = "the tests do not call `main`")]
@@ -81,7 +81,8 @@ fn dropped_acquire_leaves_the_queue_and_dropped_guard_releases() {
         waiting.abort();
         wait_for_count(&store, "job/", 1).await;
         drop(guard);
-        // These futures are dropped at any stage: before the grant, in the queue, or when they have just got the lock.
+        // These futures are dropped at various stages: before the grant, in the queue, or when they have just got the
+        // lock.
         for millis in 0..20 {
             drop(timeout(Duration::from_millis(millis), lock.clone().acquire()).await);
         }
@@ -95,7 +96,7 @@ fn dropped_acquire_leaves_the_queue_and_dropped_guard_releases() {
 }
 
 #[test]
-fn dropped_proclamation_does_not_confuse_the_next() {
+fn dropped_proclamation_does_not_affect_the_next_one() {
     async fn test(store: Store) {
         let election = store.election("scheduler");
         let leadership = election.campaign("first").await.unwrap();
@@ -156,7 +157,7 @@ struct Load {
     acknowledged: AtomicUsize,
 }
 
-/// Increments each key once. So a write that is executed twice leaves a 2.
+/// Increments each key once, so a write that is executed twice leaves the value 2.
 async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String, Observed)> {
     let (mut rng, mut writes) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
     while !load.stop.load(Ordering::Relaxed) {

@@ -13,7 +13,7 @@ fn one_member() -> (Cluster, Store) {
 }
 
 #[test]
-fn a_lock_excludes_others_and_its_condition_fails_after_it() {
+fn a_lock_excludes_others_and_its_fence_fails_after_release() {
     let (_cluster, store) = one_member();
     let first = store.lock("job").acquire().unwrap();
     assert!(matches!(first.state(), LeaseState::Held(left) if left > Duration::from_secs(5)), "{:?}", first.state());
@@ -47,7 +47,7 @@ fn short_timeout_gets_a_free_lock_and_leaves_the_queue_of_a_held_one() {
 }
 
 #[test]
-fn a_key_without_a_lease_is_no_leader() {
+fn a_key_without_a_lease_does_not_count_as_a_leader() {
     let (_cluster, store) = one_member();
     store.put("deploy/version", "7").unwrap();
     let leader = store.election("deploy").leader();

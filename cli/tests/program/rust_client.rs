@@ -1,4 +1,4 @@
-//! The Rust client at real members, as described in `docs/rust-client.md`, and its example programs.
+//! The Rust client against real members, as described in `docs/rust-client.md`, and its example programs.
 
 #[path = "../../../runtime/client/examples/jobs.rs"]
 mod jobs;
@@ -19,7 +19,7 @@ fn is_shared<T: Send + Sync>(shared: T) -> T {
 }
 
 #[test]
-fn every_call_gives_plain_values() {
+fn basic_calls_return_plain_values() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     // One endpoint is enough.
@@ -180,7 +180,7 @@ fn the_example_draws_every_ticket_once_though_the_leader_dies() {
 }
 
 #[test]
-fn a_transaction_returns_all_that_it_reads_or_fails() {
+fn a_transaction_returns_complete_results_or_fails() {
     let cluster = Cluster::start(1, "");
     let store = Store::new([cluster.client_address(0)], TIMEOUT).unwrap();
     [b"a", b"b", b"c"].iter().for_each(|key| _ = store.put(key, vec![b'v'; 1_000_000]).unwrap());

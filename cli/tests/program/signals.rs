@@ -7,7 +7,7 @@ use crate::{
 use rustix::process::{Pid, Signal};
 use std::process::{Command, Stdio};
 
-/// Starts `ios` without a terminal, and with the signals of this list ignored.
+/// Starts `ios` without a terminal, and with the listed `signals` ignored.
 fn start_ignoring(cluster: &Cluster, signals: &str, arguments: &[&str]) -> Running {
     let (ios, mut wrapper) = (command(cluster, arguments), Command::new(setsid()));
     clean(&mut wrapper);

@@ -216,7 +216,7 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
     assert!(!serve().contains(printed), "the second start finds the cluster");
 }
 
-/// With a limit of 600 open files, 280 are left for clients.
+/// With a limit of 600 open files, 280 are left for client connections.
 #[test]
 fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
     let mut cluster = Cluster::prepare(1, "");

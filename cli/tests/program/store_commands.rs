@@ -1,4 +1,4 @@
-//! Transactions, old revisions, leases, export and import at a real member. `docs/store.md` shows what they print.
+//! Transactions, old revisions, leases, export and import against a real member. `docs/store.md` shows what they print.
 
 use crate::fixture::{Cluster, assert_success, eventually};
 use std::{
@@ -19,7 +19,7 @@ fn ios(cluster: &Cluster, arguments: &[&str]) -> (String, String, i32) {
     (String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap(), status.code().unwrap())
 }
 
-/// Checks a command that prints nothing on one of its two outputs.
+/// Checks the output and exit code of a command that writes to only one of stdout and stderr.
 #[track_caller]
 fn check(cluster: &Cluster, arguments: &[&str], output: &str, code: i32) {
     let (stdout, stderr, exit) = ios(cluster, arguments);
@@ -63,7 +63,7 @@ fn repl_splits_a_line_that_writes_a_key_twice() {
 }
 
 #[test]
-fn add_increments_numbers_and_errors_name_the_key() {
+fn incr_adds_to_numbers_and_errors_name_the_key() {
     let cluster = start("");
     check(&cluster, &["incr", "n"], "1\n", 0);
     check(&cluster, &["incr", "n", "-5"], "-4\n", 0);
@@ -78,7 +78,7 @@ fn add_increments_numbers_and_errors_name_the_key() {
 }
 
 #[test]
-fn old_states_are_read_until_they_are_compacted() {
+fn old_revisions_are_readable_until_they_are_compacted() {
     let cluster = start("");
     cluster.ios(&["txn", "put a/1 1; put a/2 1; put b 1"]);
     cluster.ios(&["txn", "put a/1 2; delete a/2"]);
@@ -190,7 +190,7 @@ fn export_is_complete_and_imports_into_another_cluster() {
 }
 
 #[test]
-fn a_wrong_file_is_refused_before_anything_is_written() {
+fn an_invalid_export_is_refused_before_anything_is_written() {
     let cluster = start("");
     cluster.ios(&["txn", "put a 1; put b 2; put c 3"]);
     let good = cluster.ios(&["export"]);

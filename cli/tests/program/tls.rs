@@ -1,4 +1,4 @@
-//! Failed handshakes of TLS. `cli/compat/tls.rs` tests the certificates that `openssl` makes.
+//! Failed TLS handshakes. `cli/compat/tls.rs` tests certificates made by `openssl`.
 
 use crate::fixture::{Cluster, certificates::write_certificates, connect, eventually, http::get};
 use std::io::Write;

@@ -18,8 +18,8 @@ use std::{
 const OPERATIONS: u32 = 1000;
 /// Number of runs of `ios put` and `ios get`.
 const RUNS: u32 = 20;
-/// Twice in every so many runs, the cluster briefly loses its quorum: once because a member hangs, and once because a
-/// member restarts.
+/// In each cycle of this many runs, the cluster briefly loses its quorum twice: once because a member hangs, and once
+/// because a member restarts.
 const DISTURBED: u32 = 10;
 
 /// A cluster of three whose first member is dead, and a cluster of one at the address of that member.
@@ -131,7 +131,7 @@ fn client_reports_a_foreign_cluster() {
         assert!(output.status.code() == Some(6) && error.contains(&printed), "{output:?}");
         assert!(error.contains("Name endpoints of one cluster only"), "{error}");
     }
-    // Restarting the members is enough.
+    // Restarting our own members is enough to recover.
     (1..3).for_each(|id| ours.start_member(id));
     eventually("the cluster is back", || text(&command(&ours, &["get", "whose"], "5s").output().unwrap()) == "ours");
     // A client that is given only the foreign cluster's endpoint uses that cluster.

@@ -1,4 +1,4 @@
-//! `ios watch` and the watches of the Rust client, at real members.
+//! `ios watch` and the watches of the Rust client, against real members.
 
 use crate::{
     claims::{Running, one_member, wait_for_lines},

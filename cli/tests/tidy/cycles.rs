@@ -1,12 +1,12 @@
-//! The rule that the top modules of a crate have no import cycle.
+//! The rule that the top-level modules of a crate have no import cycle.
 
 use crate::tree::Tree;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// For each top module, the others that it uses.
+/// For each top-level module, the other top-level modules that it uses.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Without a cycle, a reader can understand the modules of a crate one after the other. Tests do not count.
+/// Without a cycle, a reader can understand the modules of a crate one after the other. Imports in tests are ignored.
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (root, text) in tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs")) {
@@ -25,7 +25,8 @@ fn imports<'a>(tree: &'a Tree, source: &str, root: &'a str) -> Imports<'a> {
     let files = tree.ending(".rs").filter_map(|(path, text)| Some((path.strip_prefix(source)?, text)));
     let is_module = |file: &str| !file.contains("tests") && !["lib.rs", "main.rs"].contains(&file);
     let files: Vec<(&str, &str)> = files.filter(|(file, _)| is_module(file)).collect();
-    // Names at the root: what it re-exports, and the top modules themselves.
+    // Maps each name at the crate root to its top-level module. The names are the re-exports and the modules
+    // themselves.
     let mut owners = BTreeMap::new();
     for statement in tokens(root).split(|token| *token == ";") {
         let Some(position) = statement.iter().position(|token| *token == "use") else { continue };
@@ -102,7 +103,7 @@ fn shortest_cycle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a s
 }
 
 #[test]
-fn cycles_are_found_through_groups_parents_and_exports() {
+fn cycles_are_found_through_use_groups_super_paths_and_reexports() {
     let tree = Tree::synthetic(&[
         ("x/src/lib.rs", "mod a;\nmod b;\nmod c;\npub use a::{A, inner::Inner};\n"),
         ("x/src/a.rs", "use crate::{d::{c, e}, b::B};\n// crate::c\n#[cfg(test)]\nmod tests { use crate::c; }\n"),

@@ -1,14 +1,14 @@
-//! Checks the page of the prototype's faults: every row names tests that exist, and every test named after a fault is
-//! listed.
+//! Checks the page that lists the Go prototype's faults. Every row must name tests that exist, and every test named
+//! after a fault must be listed.
 
 use crate::tree::Tree;
 
 /// The page that lists the faults.
 pub const PAGE: &str = "docs/prototype-faults.md";
-/// Number of faults on the page. None is ever removed, because each may come back.
+/// Number of faults on the page. A fault is never removed from the page, because it could come back.
 pub const FAULTS: usize = 23;
 
-/// One row of the table: the regression tests of a fault, and how it was reintroduced to check them.
+/// One row of the table: the regression tests of a fault, and how it was reintroduced to check that they catch it.
 struct Row<'a> {
     number: &'a str,
     tests: Vec<&'a str>,

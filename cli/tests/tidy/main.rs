@@ -1,4 +1,5 @@
-//! Tidiness as a test: the tree follows the rules of CONTRIBUTING.md, and everything that pages name exists.
+//! Tidiness as a test: the tree follows the rules of CONTRIBUTING.md, and everything that the documentation refers to
+//! exists.
 //!
 //! Rules check a [`Tree`] of file contents by path, so each rule can be tested on a synthetic tree.
 

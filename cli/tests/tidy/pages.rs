@@ -1,4 +1,4 @@
-//! The rules for pages: all named files exist, and the two entry pages are short.
+//! The rules for documentation pages: every file that they name exists, and README.md and ARCHITECTURE.md are short.
 
 use crate::tree::{IGNORED, Tree};
 
@@ -34,7 +34,7 @@ pub fn named_files(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// Each recipe names files, each followed by the items that the reader has to find in that file.
+/// Checks the recipes in ARCHITECTURE.md. A recipe names files, and the items listed after a file must exist in it.
 pub fn recipes(tree: &Tree) -> Vec<String> {
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
     let Some((_, recipes)) = page.split_once(RECIPES) else {
@@ -77,7 +77,7 @@ fn exists(tree: &Tree, path: &str) -> bool {
         || tree.files.range(folder.clone()..).next().is_some_and(|(at, _)| at.starts_with(&folder))
 }
 
-/// The targets of links in a page, `[text](target)` or `[text]: target`, without the section within the target.
+/// The targets of links in a page, `[text](target)` or `[text]: target`, without any `#section` suffix.
 fn link_targets(text: &str) -> impl Iterator<Item = &str> {
     let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
     let listed = text.lines().filter_map(|line| Some(line.strip_prefix('[')?.split_once("]: ")?.1));

@@ -1,4 +1,4 @@
-//! Each rule fires on a synthetic tree that violates it, and only there.
+//! Each rule fires on a synthetic tree that violates it, and not on a tidy tree.
 
 use crate::{cycles, faults, pages, rules, tree::Tree};
 

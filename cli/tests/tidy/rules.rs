@@ -38,7 +38,7 @@ pub fn headers(tree: &Tree) -> Vec<String> {
     bare.map(|(path, _)| format!("{path}: opens without a `//!` header that says what it is for")).collect()
 }
 
-/// How many doc comments of one or two words the tree may have. Most of them say nothing that the name does not.
+/// The maximum number of doc comments with only one or two words. Most such comments just repeat the name.
 pub const TERSE_MAX: usize = 10;
 
 /// Doc comments carry information, such as a unit, a bound or a reason. Help texts of options count too.
@@ -60,8 +60,8 @@ pub fn terse_comments(tree: &Tree) -> Vec<String> {
     vec![format!("{} doc comments of one or two words, more than {TERSE_MAX}:\n{}", terse.len(), terse.join("\n"))]
 }
 
-/// Nothing is left half done, skipped, or tied to one machine. (The words are spelled in halves, so that this file does
-/// not break its own rule.)
+/// Nothing is left half done, skipped, or tied to one machine. (The forbidden words are split in two, so that this file
+/// does not break its own rule.)
 pub fn leftovers(tree: &Tree) -> Vec<String> {
     const LEFT: [&str; 9] = [
         concat!("to", "do!"),
@@ -145,7 +145,7 @@ pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The event loop exchanges only messages with the client side, and knows none of its protocols.
+/// The event loop only exchanges messages with the code that serves clients, and knows none of the client protocols.
 pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("runtime/src/event_loop")) {
@@ -157,7 +157,7 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// A crate's own linter file would replace the root's, including its bans.
+/// A crate must not have its own linter configuration, which would replace the root's, including the bans in it.
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let own = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
@@ -186,7 +186,7 @@ pub fn manifests(tree: &Tree) -> Vec<String> {
 pub fn arrows(tree: &Tree) -> Vec<String> {
     let members = members(tree);
     let names: BTreeSet<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
-    // The page leaves out the dependencies of tests, and those that follow from others.
+    // The page leaves out test dependencies, and dependencies that are implied by others.
     let direct = |of: &str| -> BTreeSet<&str> {
         let manifest = members.iter().find(|(name, _)| name == of).map(|(_, manifest)| manifest);
         let used = manifest.and_then(|manifest| manifest.get("dependencies")?.as_table());
@@ -240,7 +240,8 @@ fn may_depend(from: &str, to: &str) -> bool {
     to.strip_prefix("iosdb-").is_some_and(|to| allowed.contains(&to))
 }
 
-/// A committed scenario is a regression test, so it passes; failing ones stay in a folder that is not committed.
+/// A scenario in `scenarios/` is a regression test, so it must pass. Failing scenarios stay in a folder that is not
+/// checked in.
 pub fn scenarios(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.ending(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {
@@ -255,8 +256,8 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The CI script `.ci/run` runs the commands of the README. `ios dev`, which runs until it is stopped, has a test of
-/// its own, and the comparison with other systems only has to start.
+/// The CI script `.ci/run` must run the commands of the README. There are two exceptions: `ios dev` runs until it is
+/// stopped, so it has its own test, and CI only has to start the comparison with other systems.
 pub fn gate(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);

@@ -20,7 +20,7 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 /// The source of an answer: the endpoint and its connection.
 pub(super) type Source = (EndpointId, Tag);
 
-/// After this many refusals by an overloaded node, other nodes are asked. The overloaded node may have lost its
+/// After this many refusals by an overloaded node, other nodes are asked. The overloaded node might have lost its
 /// leadership without knowing it.
 const OVERLOADED_ATTEMPTS: u32 = 4;
 
@@ -31,8 +31,8 @@ const HINT_MAX: Span = Span::secs(5);
 /// quickly.
 const ELECTION_STEPS: u32 = 3;
 
-/// After this many further refusals, which take about 400 ms by default, the backoff doubles again. Otherwise many
-/// clients would load a cluster that may have no leader for hours.
+/// After this many further refusals (about 400 ms by default), the backoff resumes doubling. Otherwise many clients
+/// would keep loading a cluster that might be without a leader for hours.
 const ELECTION_TRIES: u32 = 12;
 
 impl Client {
@@ -104,7 +104,7 @@ impl Client {
                 }
                 _ => turn.ignore(IgnoredAnswer::Unasked),
             },
-            // The answer to a suggestion of a leader only shows that the node is alive.
+            // The answer to a suggested election only shows that the node is alive.
             ClientResponse::Done { tag } if Tag(tag) == connection && self.has_suggested_on(connection) => {}
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.session_request_done(turn, (endpoint, connection), Tag(tag)),
@@ -150,8 +150,8 @@ impl Client {
         self.session.iter_mut().filter(|_| is_pending).for_each(Session::hold_back);
     }
 
-    /// Handles a member's answer about itself. Only a member of the client's cluster gets further requests, and only
-    /// its information about other members is used.
+    /// Handles a member's answer to `Members`. Unless the member belongs to the client's cluster, it gets no further
+    /// requests, and the addresses that it reports are ignored.
     fn handle_members(
         &mut self,
         turn: &mut Turn,
@@ -227,8 +227,8 @@ impl Client {
         self.complete(turn, tag, outcome);
     }
 
-    /// Records a result. If it answers the attempt that is open on this connection, the endpoint's latency is sampled
-    /// too.
+    /// Records a successful answer. If it answers the attempt that is open on this connection, the endpoint's latency
+    /// is sampled too.
     fn record_result(&mut self, turn: &Turn, (endpoint, connection): Source, tag: Tag) {
         let took = match self.operations.get_mut(tag).phase() {
             Phase::Open(open) if (open.endpoint, open.connection) == (endpoint, connection) => {
@@ -289,7 +289,8 @@ impl Client {
         let operation = self.operations.get_mut(tag);
         let (is_read, is_write, is_open) =
             (operation.is_read(), operation.is_write(), operation.is_open_on(endpoint, connection));
-        // An expired session stays expired, so the answer to any attempt counts. Giving up a session is always safe.
+        // An expired session stays expired, so `Expired` counts even if it answers an earlier attempt. Abandoning a
+        // session is always safe.
         if refusal == Refusal::Expired && !is_read && self.session.is_some() {
             self.give_up_session(turn, true);
             return;
@@ -349,7 +350,8 @@ impl Client {
         }
         let leads_elsewhere = leader.is_some() && self.links.current() != endpoint;
         let operation = self.operations.get_mut(tag);
-        // Only every other redirect in a row is followed at once, because two nodes may name each other as the leader.
+        // Of consecutive redirects, only every second one is followed without backoff, because two nodes might name
+        // each other as the leader.
         operation.was_redirected = leads_elsewhere && !operation.was_redirected;
         let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
@@ -374,7 +376,7 @@ impl Client {
         }
     }
 
-    /// Moves further attempts away from `endpoint`, unless they have moved already.
+    /// Switches to another endpoint for further attempts, if `endpoint` is still the current one.
     pub(super) fn leave(&mut self, turn: &mut Turn, endpoint: EndpointId, leader: Option<NodeId>) {
         if self.links.current() != endpoint {
             return;
@@ -428,8 +430,8 @@ impl Client {
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
     }
 
-    /// Stops using the session. Operations that may have been executed in it end as unknown, the others continue in the
-    /// next one.
+    /// Stops using the session. Operations that may have been executed in it end as unknown, and the others continue in
+    /// the next session.
     pub(super) fn give_up_session(&mut self, turn: &mut Turn, expired: bool) {
         let session = self.session.take().expect("only an open session is given up");
         turn.note(ClientNote::GaveUpSession { session: session.id(), expired });
@@ -499,7 +501,7 @@ impl Client {
         self.leave(turn, endpoint, None);
     }
 
-    /// Closes connections on which requests are sent and no answer arrives.
+    /// Closes connections on which requests were sent, but no answer has arrived within the timeout.
     pub(super) fn drop_silent_links(&mut self, turn: &mut Turn) {
         while let Some(endpoint) = self.links.silent(turn.now) {
             turn.note(ClientNote::TimedOut { endpoint });
@@ -520,7 +522,7 @@ impl Client {
 
     fn deadline_exceeded(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
-            // Among session requests, only `Close` has a deadline. If it fails, the session expires by itself.
+            // Among session requests, only `Close` has a deadline. If it fails, the session simply expires.
             self.end_session_request();
             self.session = None;
             return;

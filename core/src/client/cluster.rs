@@ -1,21 +1,21 @@
-//! Identifies the client's cluster, once, from the answers of the members at the given endpoints.
+//! Identifies the client's cluster, once, from the answers at the *given* endpoints: those that the user supplied.
 //!
-//! An address proves nothing: after a member has died, or because of a typing error, another cluster may listen there.
-//! So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is sent
-//! until the answer names the client's cluster. The first cluster that is confirmed remains the client's cluster for
-//! the client's whole lifetime.
+//! An address proves nothing: after a member has died, or because of a typing error, another cluster might listen
+//! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is
+//! sent until the answer names the client's cluster. The first cluster that is confirmed remains the client's cluster
+//! for the client's whole lifetime.
 //!
 //! # The rules
-//! A cluster *accounts for* a given endpoint if it answers there, or lists exactly this address for one of its members.
-//! One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an address
-//! that is not listed proves nothing by itself. The rules apply in this order:
+//! A cluster *accounts for* a given endpoint if the cluster answers there, or lists exactly this address for one of its
+//! members. One member may have several addresses (a name and an IP address, a forwarded port, a load balancer), so an
+//! address that is not listed does not prove that the endpoint is foreign. The rules apply in this order:
 //! 1. A cluster that accounts for every given endpoint is chosen. For most clients the first answer decides.
 //! 2. Otherwise, a cluster that answers at more than half of the given endpoints is chosen, if at least two
-//!    members answer there and they can commit a write. So a member that hangs does not block a client that uses other
-//!    addresses than the cluster lists.
-//! 3. Otherwise every given endpoint is asked first: each answers, fails to connect, or is silent for its timeout.
-//!    Then the cluster that accounts for the most endpoints is chosen, if members that are down can explain the other
-//!    endpoints: there must be no more of these than members that the cluster can lose. A tie decides nothing.
+//!    members answer there and they can commit a write. So a member that hangs does not block a client whose addresses
+//!    differ from the listed ones.
+//! 3. Otherwise the client waits until every given endpoint has answered, failed to connect, or timed out.
+//!    Then the cluster that accounts for the most endpoints is chosen, if the remaining endpoints could all be members
+//!    that are down: they must not outnumber the failures that the cluster tolerates. In a tie, no cluster is chosen.
 //!
 //! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
 //! because that cluster cannot lose any member. A cluster is chosen if a quorum of it answers, whatever addresses its
@@ -44,7 +44,7 @@ pub struct ClusterChoice {
     chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
     given: Vec<GivenEndpoint>,
-    /// Endpoints at which another cluster answered last; at most [`OTHERS_MAX`].
+    /// Endpoints whose latest answer came from another cluster; at most [`OTHERS_MAX`].
     others: BTreeMap<String, ClusterId>,
 }
 
@@ -65,7 +65,7 @@ enum Response {
     Member {
         node: NodeId,
         cluster: ClusterFacts,
-        /// The positions of the given endpoints that its cluster lists.
+        /// The positions of the given endpoints that this member's cluster lists as member addresses.
         lists: BTreeSet<usize>,
     },
 }
@@ -82,7 +82,7 @@ struct Evidence {
 }
 
 impl Evidence {
-    /// Whether at least two members answer, and enough to commit a write.
+    /// Whether the members that answer are at least two, and enough to commit a write.
     fn has_quorum(&self) -> bool {
         self.responders.len() >= usize::from(self.cluster.quorum).max(2)
     }
@@ -217,7 +217,8 @@ impl ClusterChoice {
         claims
     }
 
-    /// Explains why no request was sent to endpoints that answer, and what to do. `None` if no endpoint is the reason.
+    /// Explains why no request was sent to endpoints that answer, and what to do. `None` if no endpoint's answer
+    /// explains it.
     pub fn obstacle(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
             let others: Vec<String> =

@@ -69,7 +69,7 @@ pub enum ClientInput {
         /// The request, as the service encodes it.
         payload: Bytes,
         deadline: Time,
-        /// Whether this is a write that keeps something alive, such as the refresh of a lease. Such a write has
+        /// Whether this is a write that keeps something alive, such as the refresh of a lease. An urgent write has
         /// priority over other writes.
         is_urgent: bool,
     },
@@ -77,7 +77,7 @@ pub enum ClientInput {
     Connected { endpoint: EndpointId },
     /// A connection broke or could not be made. Not reported for connections that the client itself closed.
     Disconnected { endpoint: EndpointId },
-    /// An answer arrived on the current connection. Answers left on an earlier connection must be discarded.
+    /// An answer arrived on the current connection. The driver must discard answers on earlier connections.
     Received { endpoint: EndpointId, response: ClientResponse },
     /// Part of an answer has arrived on the current connection, so the node is not silent.
     Receiving { endpoint: EndpointId },
@@ -87,7 +87,7 @@ pub enum ClientInput {
         watch: WatchId,
         /// The keys, as the service encodes them.
         payload: Bytes,
-        /// The first revision whose events are wanted. After a read it is the revision of that read, plus 1.
+        /// The first revision whose events are wanted. To continue after a read, pass the read's revision plus 1.
         from: Revision,
     },
     /// The application has consumed this many bytes of a watch's events, so the client may ask for more.
@@ -115,7 +115,7 @@ pub enum ClientOutput {
     Send { endpoint: EndpointId, request: ClientRequest },
     /// Use this address for the endpoint from now on. A new endpoint has the next unused id. A known endpoint gets a
     /// new address because its member has moved. The address comes from a node. It is short and printable
-    /// ([`crate::message::is_address`]), but may not lead to a member.
+    /// ([`crate::message::is_address`]), but might not lead to a member.
     Learned { endpoint: EndpointId, address: String },
     /// An operation has ended.
     Complete { operation: OperationId, outcome: Outcome },
@@ -299,13 +299,13 @@ pub struct ClientOptions {
     pub operations_max: usize,
     /// Largest request in bytes. Larger ones are refused before anything is sent.
     pub payload_max: usize,
-    /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of
-    /// one revision may exceed it.
+    /// Maximum bytes of events that a watch may have in transit or not yet consumed by the application. The events of a
+    /// single revision may exceed this limit.
     pub watch_credit: u32,
-    /// The client sends a keep-alive for an idle session when this percentage of its lifetime has passed without an
-    /// answer.
+    /// The client sends a keep-alive for an idle session when this percentage of the session's lifetime has passed
+    /// without an answer.
     pub keep_alive_percent: u8,
-    /// Each time an operation has failed this many more attempts, the client suggests an election to the next node.
+    /// After each run of this many failed attempts of one operation, the client suggests an election to the next node.
     /// Zero turns the suggestions off.
     pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.

@@ -21,16 +21,16 @@ const UNLISTED_EVERY: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
-/// The client always finds the leader in the end, even if other nodes are wrong about it. A redirect does not change
-/// the position in the ring of endpoints, and after [`HOPS_MAX`] redirects the client continues in the ring. So between
-/// two visits to one endpoint of the ring, it visits all others.
+/// The client visits the endpoints in a cycle, the *ring*. It eventually finds the leader, even if other nodes name the
+/// wrong one. A redirect does not change the position in the ring, and after [`HOPS_MAX`] redirects the client
+/// continues in the ring. So between two visits to one endpoint of the ring, it visits all others.
 ///
 /// The *given* endpoints come from the user. The client adds *learned* endpoints from the member addresses that nodes
 /// report. Those addresses may be wrong, or reachable only by other members, so they never replace the given ones:
 /// - there is at most one learned endpoint for each member, and [`LEARNED_MAX`] in all; a new report replaces the
 ///   member's address;
 /// - a redirect does not lead to an endpoint whose last connection attempt failed; the ring still visits it;
-/// - the ring skips a learned endpoint while a given one is known to lead to the same member, and can be connected to;
+/// - the ring skips a learned endpoint while a reachable given endpoint is known to lead to the same member;
 /// - if a member is no longer reported, it has been removed or the report is outdated. Once a connection attempt to it
 ///   has failed, the ring rarely visits its endpoint, and a new member may reuse the entry.
 #[derive(Clone, Debug)]
@@ -61,8 +61,8 @@ struct Link {
     learned: Option<NodeId>,
     /// Whether the member in `learned` is missing from the latest report.
     is_unlisted: bool,
-    /// The member that answers at this address, as reported by itself or by others. It is kept after a disconnect: an
-    /// address seldom changes its member, and a wrong guess costs only one redirect.
+    /// The member that answers at this address, as reported by itself or by others. It is kept after a disconnect: the
+    /// member at an address seldom changes, and a wrong guess costs only one redirect.
     node: Option<NodeId>,
     /// The member that has this address according to the latest report. A different member may have answered there.
     reported: Option<NodeId>,
@@ -73,10 +73,10 @@ struct Link {
     connect_failed: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// When the oldest request since the last answer was sent. This is kept even if no operation still waits: when all
-    /// deadlines are too short for an answer, the silence must still reveal a dead endpoint.
+    /// The send time of the first request after the last answer. This is kept even if no operation still waits: when
+    /// all deadlines are too short for an answer, the silence must still reveal a dead endpoint.
     requested_at: Option<Time>,
-    /// How long an attempt, or connecting, may take at this endpoint. A distant node may need longer than
+    /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. With a fixed timeout its answers would be lost with the connection every time.
     timeout: Span,
 }
@@ -175,7 +175,7 @@ impl Links {
         self.state(self.current) == LinkState::Down && now >= self.connect_at
     }
 
-    /// The next time at which to connect, to give up connecting, or to close a silent connection.
+    /// The next time at which to connect, to abandon a connection attempt, or to close a silent connection.
     pub fn deadline(&self, wanted: bool) -> Option<Time> {
         let current = match self.state(self.current) {
             LinkState::Down => wanted.then_some(self.connect_at),
@@ -246,8 +246,8 @@ impl Links {
 
     /// Decides whether to ask `endpoint` for the members' addresses again. If so, records the request and returns the
     /// connection to use. A request is due when `endpoint` names a leader whose address is unknown, because the leader
-    /// may be new or an earlier answer was lost. If it names no leader, a request is due only when the previous one has
-    /// timed out.
+    /// may be new or an earlier answer was lost. If `endpoint` names no leader, a request is due only when the previous
+    /// one has timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
         let reaches = |leader| self.links.iter().any(|link| link.node == Some(leader));
         if leader.is_some_and(reaches) {
@@ -270,7 +270,7 @@ impl Links {
         }
     }
 
-    /// Learns the address of a member from another node. The member's own `Hello` takes precedence.
+    /// Learns the address of a member from another node. The id that a member reports for itself takes precedence.
     pub fn learn(&mut self, node: NodeId, address: &str) -> Learned {
         if let Some(link) = self.links.iter_mut().find(|link| link.address == address) {
             link.node.get_or_insert(node);
@@ -333,14 +333,14 @@ impl Links {
         }
     }
 
-    /// Moves to the endpoint of `leader`, if it is known and not the current one, and there were not too many
-    /// redirects. Returns whether it has moved.
+    /// Moves to the endpoint of `leader`, if that endpoint is known and not the current one, and the limit on redirects
+    /// is not reached. Returns whether the current endpoint changed.
     pub fn redirect(&mut self, leader: NodeId) -> bool {
         if self.links.iter().all(|link| link.node != Some(leader))
             && let Some(link) = self.links.iter_mut().find(|link| link.reported == Some(leader))
         {
-            // Another member has answered at the leader's reported address, but the leader may have that address again
-            // by now.
+            // Another member has answered at the leader's reported address, but the leader might have taken that
+            // address by now.
             match link.state {
                 LinkState::Down => link.node = Some(leader),
                 LinkState::Up { .. } => link.misleads = true,
@@ -420,7 +420,7 @@ mod tests {
         }
         // e2 to e4 are reported to be n0 to n2, and n1 answers at e1.
         assert_eq!(walk(&mut links, 5), [1, 2, 4, 0, 1]);
-        // If a given endpoint cannot be connected to, the learned one is tried.
+        // If a given endpoint is unreachable, the learned endpoint of the same member is tried.
         links.set_state(EndpointId(1), LinkState::Connecting { until: Time::ZERO });
         links.lose(EndpointId(1));
         assert_eq!(walk(&mut links, 5), [2, 3, 4, 0, 1]);
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn the_endpoint_of_a_removed_member_is_seldom_visited_and_makes_room() {
+    fn the_endpoint_of_a_removed_member_is_seldom_visited_and_can_be_replaced() {
         let mut links = links(1);
         (0..16).for_each(|node| _ = links.learn(NodeId(node), &format!("b{node}")));
         links.record_listed_members(|node| node != NodeId(1));

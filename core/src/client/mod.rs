@@ -3,16 +3,16 @@
 //! A [`Client`] processes one input at a time and returns the actions to perform, like [`crate::Node`]. It has no
 //! socket and no clock, so the simulator and the real client run the same code. Many operations share one client. All
 //! of them use its *current* endpoint: a redirect or a timeout moves all operations to another endpoint. The address of
-//! one member is enough to start with, because every member is first asked for its id, its cluster, and the addresses
-//! of the others. No other request is sent before the member has named the client's cluster. [`ClusterChoice`] decides
-//! which cluster that is.
+//! one member is enough to start with, because the client first asks each member for its id, its cluster, and the
+//! addresses of the others. No other request is sent before the member has named the client's cluster.
+//! [`ClusterChoice`] decides which cluster that is.
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
 //! by a refusal which says that the request was never queued ([`Refusal::never_queued`]). It is *lost* by anything else
 //! that ends the wait: a timeout, a broken connection, a leader that was deposed with the request in its log. A lost
-//! attempt may still be executed at any later time. So once an operation has lost an attempt, only the result itself
-//! can tell its outcome.
+//! attempt may still be executed at any later time. So once an operation has lost an attempt, only a successful answer
+//! can make its outcome known.
 //!
 //! | event                          | all attempts settled, or none    | an attempt is open    | an attempt was lost      |
 //! | ------------------------------ | -------------------------------- | --------------------- | ------------------------ |
@@ -29,9 +29,9 @@
 //! reported as a trace event.
 //!
 //! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the next node
-//! before it sends the request. That node may have lost contact with the leader too, without having reacted yet. The
-//! suggestion is not an attempt, and nothing waits for its answer. However many operations fail, there is one
-//! suggestion at a time, and no two within `backoff_max`.
+//! before it sends the request. That node might have lost contact with the leader too, but not have started an election
+//! yet. The suggestion is not an attempt, and nothing waits for its answer. However many operations fail, suggestions
+//! are sent one at a time, at least `backoff_max` apart.
 //!
 //! # Overload
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
@@ -42,9 +42,9 @@
 //! sequence number, as a *not done* write does, so that the session's `acked` mark can advance while the write waits.
 //! Lease refreshes have priority over other writes, and have [reserved sequence numbers](sending).
 //!
-//! Only the first attempt of a quorum read is sent as a quorum read. It needs a phase 1 quorum, which may stay out of
-//! reach while the leader still has its phase 2 quorum. So every further attempt is a leader read, which gives the same
-//! guarantee.
+//! Only the first attempt of a quorum read is sent as a quorum read. A quorum read needs a phase 1 quorum, which might
+//! stay unreachable while the leader still has its phase 2 quorum. So every further attempt is a leader read, which
+//! gives the same guarantee.
 //!
 //! # Why this is safe
 //! - A connection is a stream: it delivers a request at most once, and answers only while it exists. So one refusal
@@ -55,10 +55,10 @@
 //! - A (session, sequence) pair belongs to one operation for ever, and a new `Client` registers a new session. So the
 //!   replicated session table executes each operation at most once, however often it is sent.
 //! - The `acked` mark advances only over finished sequence numbers. A *done* operation no longer needs its reply. A
-//!   *not done* operation has no attempt left that could arrive. An *unknown* operation may have such an attempt. If
-//!   the attempt arrives before the mark passes its number, it is executed once, which agrees with the report. If it
-//!   arrives later, it is answered `Stale` without execution. It is never executed twice: the table drops a reply only
-//!   when the mark has passed its number.
+//!   *not done* operation has no attempt left that could arrive. An *unknown* operation might have one. If the attempt
+//!   arrives before the mark passes its number, it is executed once, which agrees with the report. If it arrives later,
+//!   it is answered `Stale` without execution. It is never executed twice: the table drops a reply only when the mark
+//!   has passed its number.
 //! - The mark also bounds the table: a sequence number is used only within `in_flight_max` of the mark, so a session
 //!   never has more replies than that.
 //! - After `Expired`, the old sequence numbers have no meaning. So an operation that may have been executed under an
@@ -66,7 +66,7 @@
 //!   that it cannot expire during a new write. If the client counts a registration as lost, any session that it created
 //!   expires unused.
 //!
-//! # Not here, on purpose
+//! # What the client deliberately does not do
 //! - No order between operations of one client: a caller that needs an order waits for the first operation to complete.
 //! - No retry under a new session after an attempt was lost. Only the caller knows whether that is acceptable.
 //! - No connection to any endpoint but the current one, except to receive answers that are still expected elsewhere.

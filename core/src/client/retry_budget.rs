@@ -1,8 +1,8 @@
 //! The client's budget for retries of writes that were refused for overload: a token bucket.
 //!
-//! Each success earns one retry, and so does each interval of time. So retries at most double the load that succeeds,
-//! and a cluster that serves nothing gets only a few retries. The budget only delays retries: a write waits for a token
-//! until its deadline.
+//! Each success earns one retry, and so does each interval of time. So retries add at most as much load as the
+//! successful requests, and a cluster that serves nothing gets only a few retries. The budget only delays retries: a
+//! write waits for a token until its deadline.
 
 use crate::time::{Span, Time};
 

@@ -110,7 +110,7 @@ impl Client {
         let mut last = Tag(0);
         while let Some(tag) = self.operations.ready_after(last) {
             last = tag;
-            // A write that no node has accepted yet is not sent in a session that may have expired, because its outcome
+            // A write without a lost attempt is not sent in a session that may have expired, because its outcome
             // could become unknown.
             let operation = self.operations.get_mut(tag);
             if trusted || !operation.is_write() || operation.has_lost_attempt() {

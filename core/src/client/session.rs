@@ -26,7 +26,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Creates a session that was requested at `sent` and opened at `now`, which expires after `ttl` without a request.
+    /// Creates a session that was requested at `sent` and opened at `now`. It expires after `ttl` without a request.
     /// Even if the answer took long, the session is used for a while. Otherwise a client with a slow connection could
     /// never write.
     pub fn new(id: SessionId, ttl: Span, sent: Time, now: Time) -> Self {
@@ -107,7 +107,7 @@ impl Session {
         self.last_active + Span(self.ttl.0 / 100 * u64::from(percent))
     }
 
-    /// From this time on the session may expire before a request sent now is executed.
+    /// From this time on, the session might expire before a request sent now is executed.
     pub fn may_expire_at(&self) -> Time {
         self.last_active + Span(self.ttl.0 / 4 * 3)
     }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_passes_finished_sequences_without_a_gap() {
+    fn acked_advances_only_over_consecutive_finished_sequences() {
         let mut session = session();
         for tag in 1..=64 {
             session.assign(Tag(tag));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_agrees_with_a_set_of_finished_sequences_in_every_order_of_five() {
+    fn acked_is_correct_for_every_order_of_finishing_five_sequences() {
         for order in 0..120u64 {
             let (mut session, mut rest, mut left) = (session(), order, (1..=5).collect::<Vec<u64>>());
             for tag in 1..=5 {

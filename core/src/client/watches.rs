@@ -54,7 +54,7 @@ enum WatchPhase {
     Open(Tag),
 }
 
-/// A watch at a member.
+/// A watch that is open at a member.
 #[derive(Clone, Copy, Debug)]
 struct OpenWatch {
     endpoint: EndpointId,
@@ -64,7 +64,7 @@ struct OpenWatch {
     watch: Option<WatchId>,
 }
 
-/// - `ready` and `waiting` contain exactly the watches in these phases.
+/// - `ready` and `waiting` contain exactly the watches in the phases `Ready` and `Waiting`.
 /// - `opened` has each watch in the phase `Open`, and each ended watch until its member confirms the `Unwatch`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
@@ -73,7 +73,7 @@ pub(super) struct Watches {
     waiting: BTreeSet<(Time, WatchId)>,
     opened: BTreeMap<Tag, OpenWatch>,
     ping_at: Time,
-    /// The watch whose progress was asked for last.
+    /// The watch named in the most recent progress request.
     pinged: Tag,
 }
 

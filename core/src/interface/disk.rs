@@ -62,7 +62,7 @@ pub enum DiskAction {
     Read {
         file: FileId,
         offset: u64,
-        /// The result may be shorter only at the end of the file.
+        /// The number of bytes to read. The result may be shorter only at the end of the file.
         length: u64,
     },
 }

@@ -17,7 +17,8 @@ pub enum Fault {
     Refused { by: NodeId, why: LinkRefusal },
     /// Two different batches are committed at one index.
     Divergence { index: Index },
-    /// The state of this node differs from that of a majority, or no majority can agree with it any more.
+    /// The state of this node differs from that of a majority, or so many members differ that no majority can agree
+    /// with this node any more.
     State {
         /// The index after which the states differ.
         index: Index,

@@ -1,9 +1,9 @@
 //! The interface between a node and its driver: [`Input`]s and [`Output`]s.
 //!
-//! A driver feeds inputs and performs outputs. It may perform them in any order across kinds; only [`Output::Disk`]
-//! operations keep their own order. It may crash between any two outputs, because the core holds back everything that
-//! is not durable yet. All types here can be serialised, so that a live node can record its inputs and the simulator
-//! can replay them.
+//! A driver feeds inputs and performs outputs. It may perform outputs of different kinds in any order; only
+//! [`Output::Disk`] operations must keep their order among themselves. The driver may crash between any two outputs,
+//! because the core holds back everything that depends on state that is not durable yet. All types here can be
+//! serialised, so that a live node can record its inputs and the simulator can replay them.
 
 mod disk;
 mod fault;
@@ -34,7 +34,8 @@ pub enum Input {
     /// A client sent a request.
     Client { connection: ConnectionId, request: ClientRequest },
     /// Backpressure: a client's send buffer is full, so its reads must wait, or the buffer has drained. This input is
-    /// needed because a short query may have a long result. A driver that never sends this queues every answer itself.
+    /// needed because a short query may have a long result. A driver that never sends this input must queue every
+    /// answer itself.
     Flow {
         connection: ConnectionId,
         /// Whether the client can take more answers.
@@ -55,8 +56,8 @@ pub enum Input {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
-    /// Bulk data moves on the link to a peer, and more is in flight. The driver's [`Outbox`](crate::wire::Outbox) tells
-    /// it when to report this.
+    /// Bulk data is moving on the link to a peer, and more is in flight. The driver's [`Outbox`](crate::wire::Outbox)
+    /// tells the driver when to report this.
     Transferring { peer: NodeId },
     /// The time of day, in nanoseconds since 1970. A driver sends it before the other inputs of each loop iteration, as
     /// long as the node's [origin](crate::Node::origin) is waiting for the start of a restored cluster. In any other
@@ -94,9 +95,9 @@ pub enum Output {
 impl Output {
     /// Appends the output that `make` builds.
     ///
-    /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow, and then copies
-    /// it in larger words than it was written in, which stalls the processor. A node does that several times for each
-    /// request. Here the space is reserved first, and the output is built in place.
+    /// With `push`, the compiler builds the output on the stack first, in case the vector cannot grow. It then copies
+    /// the output with wider loads than the stores that wrote it, which stalls the processor. That would happen several
+    /// times for each request. Here the space is reserved first, and the output is built in place.
     #[inline(always)]
     pub(crate) fn put(out: &mut Vec<Output>, make: impl FnOnce() -> Output) {
         out.extend(core::iter::once_with(make));

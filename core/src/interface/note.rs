@@ -21,7 +21,7 @@ pub enum Note {
         promised: View,
         /// Number of entries with a lost payload.
         unknown: u64,
-        /// Whether records were lost that cannot be identified.
+        /// Whether recovery found that records were lost, but could not identify them.
         loss: bool,
     },
     /// The node votes in this epoch from now on.
@@ -59,7 +59,7 @@ pub enum Note {
     },
     /// A leader or candidate gave up its view.
     SteppedDown { view: View, why: StepDown },
-    /// The node promised a view. The promise binds in memory and is not durable yet.
+    /// The node promised a view. It already honours the promise, which is not durable yet.
     Promised { view: View },
     /// The leader proposed a batch.
     Proposed {
@@ -189,12 +189,12 @@ pub enum Note {
         /// The index after which the states were compared.
         index: Index,
     },
-    /// A leader answers a read by its lease.
+    /// A leader answers a read without a heartbeat round, because it holds a lease.
     LeaseRead {
         /// The index that must be applied first.
         index: Index,
     },
-    /// A leader's lease has expired when a read arrives. The read needs a heartbeat round.
+    /// A read arrived after the leader's lease had expired, so it needs a heartbeat round.
     LeaseLapsed {
         /// When it expired, by the leader's clock.
         at: Time,
@@ -245,7 +245,7 @@ pub enum Ignored {
     Unverified,
     /// The sender is not a member, or is this node itself.
     Stranger,
-    /// An answer to a request that is no longer pending.
+    /// The message answers a request that is no longer pending.
     Unasked,
     /// The message belongs to an old view.
     OldView,
@@ -296,13 +296,13 @@ pub enum Learned {
     Counted,
     /// It received a `Chosen` message whose view is not above the view of its own acceptance.
     Chosen,
-    /// The commit index of the view in which it accepted the batch has reached the batch.
+    /// The commit index of the view in which it accepted the batch has reached the batch's index.
     CommitIndex,
-    /// A committed entry fetched from a peer.
+    /// It fetched the entry, as committed, from a peer.
     Fetched,
-    /// A committed entry in a promise.
+    /// A promise reported the entry as committed.
     Recovered,
-    /// Its own journal.
+    /// Its own journal had recorded the batch as committed.
     Journal,
     /// It received an `Accept` for an index at least one window higher, in the view in which it accepted the batch.
     Implied,

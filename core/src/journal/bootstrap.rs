@@ -1,7 +1,7 @@
 //! Formats the disk of an initial member whose cluster begins with the state of a backup.
 //!
 //! Each member of such a cluster starts with the same snapshot. If one of them had another backup, or none, their logs
-//! would begin at different indexes, and they would agree on nothing. To prevent that, a hash of the backup (the
+//! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
 //! *origin*) forms the upper half of the disk's nonce, and is included in the genesis hash. Members with different
 //! genesis hashes refuse each other's links, and without links they cannot bootstrap a cluster.
 
@@ -23,14 +23,15 @@ pub(super) fn is_restored(genesis: u64, configuration: u64, nonce: DiskNonce) ->
     genesis == genesis_hash(configuration, nonce)
 }
 
-/// The nonce of a disk that joins a cluster that was restored from a backup. `initial` is the nonce of one of its
+/// The nonce of a disk that joins a restored cluster. `initial` is the nonce of one of that cluster's
 /// initial disks.
 pub(super) fn join(initial: DiskNonce, random: u128) -> DiskNonce {
     DiskNonce(initial.0 >> 64 << 64 | random >> 64)
 }
 
-/// The disk operations that format a data directory with a state, in this order: [`RestoreFormatter::begin`],
-/// [`RestoreFormatter::block`] for each block, [`RestoreFormatter::finish`]. Each must be durable before the next.
+/// The disk operations that format a data directory with the state of a backup, in this order:
+/// [`RestoreFormatter::begin`], [`RestoreFormatter::block`] for each block, [`RestoreFormatter::finish`]. Each must be
+/// durable before the next.
 #[derive(Clone, Debug)]
 pub struct RestoreFormatter {
     identity: Identity,

@@ -31,7 +31,7 @@ pub enum Fact {
         /// Whether the batch was known to be committed.
         committed: bool,
     },
-    /// A lost record that nothing identifies.
+    /// A lost record that cannot be identified.
     Loss,
     /// All records that earlier incarnations had lost are repaired.
     Whole,
@@ -163,8 +163,8 @@ pub struct DurabilityTracker {
 }
 
 impl DurabilityTracker {
-    /// Records that `action` is durable, and returns the facts that are certain from now on. `visit` receives
-    /// everything written to a segment, certain or not.
+    /// Records that `action` is durable, and returns the facts that a crash can no longer undo. `visit` receives
+    /// every fact written to a segment, even those that are held back.
     pub fn durable(&mut self, action: &DiskAction, visit: impl FnMut(&Extent)) -> Vec<Fact> {
         match action {
             DiskAction::Create { file: FileId::Segment(segment), .. }

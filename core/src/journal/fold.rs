@@ -4,13 +4,14 @@
 //!   acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
-//! * A commit index record commits the batch that each index up to it has *at that point*. It applies only to records
-//!   between the last loss and itself, because the lost record may have replaced an older batch.
+//! * A commit index record commits the batch that each index up to it holds *at that point of the replay*. It
+//!   applies only to records between the last loss and itself, because the lost record may have replaced an older
+//!   batch.
 //! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
 //!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
 //!   could have written was committed, and covered by a commit index record. `Whole` does not apply to records of its
 //!   own incarnation. Nor does it apply to older records that are corrupted later, although these look like repaired
-//!   losses. That case is detected because some index up to the commit index has no committed batch, and then no loss
+//!   losses. Such corruption shows as an index, at or below the commit index, without a committed batch. Then no loss
 //!   counts as repaired.
 
 use super::{
@@ -51,7 +52,7 @@ struct IndexState {
     accepted: Option<(View, Batch)>,
     committed: bool,
     unknown: Option<Unknown>,
-    /// Other batches accepted here before. An unknown record may turn out to be one of them.
+    /// Other batches accepted earlier at this index. An unknown record may turn out to be one of them.
     earlier: Vec<Batch>,
 }
 

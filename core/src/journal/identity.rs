@@ -2,14 +2,16 @@
 //!
 //! The file has six slots of 4096 bytes. An update writes slots 0 to 2 and syncs, then slots 3 to 5 and syncs; only
 //! then does the node act on it. At any moment of a crash, the three slots that were not being written are equal, so
-//! two equal slots remain even if one of them is corrupt. After a complete update, any four may be corrupt (H11).
-//! Opening picks the highest counter on which two equal slots agree. The next update uses a counter above every counter
-//! *seen*, so that a single leftover slot of an interrupted update can never match a slot of a later update.
+//! two equal slots remain even if one of them is corrupt. After a complete update, the file survives the corruption of
+//! any four slots (H11). Opening picks the highest counter on which two equal slots agree. The next update uses a
+//! counter above every counter *seen*, so that a single leftover slot of an interrupted update can never match a slot
+//! of a later update.
 //!
 //! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
 //! the page cache only. The next update starts by replacing the first half, and then the power fails: that can restore
-//! the state before both updates. Nothing relies on the lost state. The incarnation that wrote it acts on it only once
-//! both halves are durable, and the incarnation that opened with it acts only once its own first update is durable.
+//! the state before both updates. Nothing relies on the lost state. The incarnation that wrote that state acts on it
+//! only once both halves are durable. The incarnation that read it when opening acts only once its own first update is
+//! durable.
 
 use super::{
     Identity, JournalError, SnapshotSeal,
@@ -45,7 +47,7 @@ pub(super) struct Stored {
     pub(super) oldest: u64,
     /// The valid snapshot, which replaces everything up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
-    /// The highest [level] of anything that the directory may hold.
+    /// The highest [level] of any data that might be in the directory.
     pub(super) level: u32,
 }
 
@@ -135,7 +137,7 @@ pub fn is_unfinished(image: &[u8]) -> bool {
 }
 
 /// The damaged slots of an identity file, by position: those that equal no other slot. If they all lie in one half, an
-/// interrupted update could be the cause, so none is reported.
+/// interrupted update could be the cause, so no slot is reported.
 pub fn damaged_slots(image: &[u8]) -> Vec<usize> {
     let slots: Vec<&[u8]> = image.chunks(BLOCK).collect();
     let alone = |slot: &usize| slots.iter().filter(|other| **other == slots[*slot]).count() == 1;

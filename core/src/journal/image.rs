@@ -1,4 +1,4 @@
-//! Reads a file during recovery: in large pieces, and around unreadable sectors.
+//! Reads a file during recovery: in large pieces, skipping unreadable sectors.
 
 use crate::interface::{FileId, ReadDisk};
 use alloc::{vec, vec::Vec};
@@ -7,7 +7,7 @@ use alloc::{vec, vec::Vec};
 const PIECE: u64 = 16 << 10;
 /// A failed read is split and retried, down to ranges of this many bytes.
 const SECTOR: u64 = 512;
-/// Number of pieces kept in memory. The id table and the data area are read in parallel, and a record may span two
+/// Number of pieces kept in memory. The id table and the data area are read alternately, and a record may span two
 /// pieces.
 const CACHED_PIECES: usize = 3;
 

@@ -14,9 +14,9 @@
 //! A *round* is one group commit: one write and one sync for all records that arrived during the previous round. Each
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
 //! slows a disk down, so the slots of several rounds are written later, together. That write is the *seal* of those
-//! rounds. A round also writes the slots once the oldest slot has waited for four times the idle time (`seal_idle`). If
-//! no round starts within the idle time, the slots are written alone. There is one round at a time, and no round spans
-//! two segments. So at any moment
+//! rounds. A round includes the waiting slots once the oldest of them has waited for four times the idle time
+//! (`seal_idle`). If no round starts within the idle time, the slots are written alone. There is one round at a time,
+//! and no round spans two segments. So at any moment
 //!
 //! * every record of every round but the last is durable, and
 //! * every record up to the second-to-last seal is durable *and sealed*.
@@ -29,8 +29,8 @@
 //! identity durably records that a snapshot has made a segment obsolete, the segment's file is reused for the next
 //! segment. The file gets a new name and header, and keeps its old content. That content cannot be mistaken for new
 //! records. Each slot and each record names its segment, segment numbers are never reused, and a record with an older
-//! number reads as never written. If a crash comes between renaming and writing the header, the file is either not yet
-//! named by the identity, or obsolete.
+//! number reads as never written. If a crash comes between renaming and writing the header, recovery ignores the file:
+//! it is either obsolete, or not yet named by the identity.
 //!
 //! # Torn or corrupt
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
@@ -52,21 +52,21 @@
 //! identity is durable, the fresh segment is a leftover that the next opening replaces.
 //!
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
-//! them as if they were durable. If the power fails later, they are gone, although they were acknowledged. Here,
-//! everything that an incarnation relies on is either before the cut or in the fresh segment. The fresh segment was
-//! synced by this incarnation. For the records before the cut, a slot of a later seal exists. A seal is written only
-//! after all earlier rounds, and the seals among them, are synced. The slot itself may be in the page cache only, but
-//! it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that are readable but
-//! not on the disk. They belong to the last round or the last seal, and are copied as well. If slots are corrupt, the
-//! last seal seems older than it is, and more is copied than necessary.
+//! them as if they were durable. If the power fails later, they are gone, although they were acknowledged. In this
+//! journal, everything that an incarnation relies on is either before the cut or in the fresh segment. The fresh
+//! segment was synced by this incarnation. For the records before the cut, a slot of a later seal exists. A seal is
+//! written only after all earlier rounds, and the seals among them, are synced. The slot itself may be in the page
+//! cache only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that
+//! are readable but not on the disk. They belong to the last round or the last seal, and are copied as well. If slots
+//! are corrupt, the last seal seems older than it is, and more is copied than necessary.
 //!
 //! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
 //! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
-//! read again. Nor may a corrupt record look torn later, when the evidence of its durability is corrupt too. This
-//! cannot happen either: every record before the cut counts as durable. So does every copy, because the identity named
-//! its segment only after the copy was synced. Records judged unknown or lost after the cut were copied as such. So the
-//! verdicts of an incarnation that has sent messages are final. An incarnation that died before the identity named its
-//! segment has sent no message, so the next incarnation may judge differently.
+//! read again. Likewise, a corrupt record must not look torn later, when the evidence of its durability is corrupt too.
+//! This cannot happen either: every record before the cut counts as durable. So does every copy, because the identity
+//! named its segment only after the copy was synced. Records judged unknown or lost after the cut were copied with that
+//! verdict. So the verdicts of an incarnation that has sent messages are final. An incarnation that died before the
+//! identity named its segment has sent no message, so the next incarnation may judge differently.
 //!
 //! # Faults that no journal can detect
 //! - A disk that acknowledges a sync and loses the data.
@@ -84,23 +84,23 @@
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
 //! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So a full disk
 //! fails only the creation of the *next* segment or of a snapshot, and nothing relies on either yet. The node
-//! continues: the snapshot is abandoned, and the segment is retried every [`DISK_FULL_RETRY_INTERVAL`]. When the
-//! current segment is full too, records wait. [`Journal::waiting_since`] then reports since when, and the replica
-//! leaves leadership to others. One obsolete segment file is always kept, because it can become the next segment
-//! without new space. A node that starts on a full disk retries its first segment in the same way, and has acknowledged
-//! nothing until then.
+//! continues: the snapshot is abandoned, and the creation of the segment is retried every [`DISK_FULL_RETRY_INTERVAL`].
+//! When the current segment is full too, records wait. [`Journal::waiting_since`] then reports when the wait began, and
+//! the replica leaves leadership to other members. One obsolete segment file is always kept, because it can become the
+//! next segment without new space. A node that starts on a full disk retries its first segment in the same way, and has
+//! acknowledged nothing until then.
 //!
 //! # A blocked disk
 //! A driver may find that nothing can be written at all: the data directory was deleted or unmounted, or its file
 //! system is read-only. The driver reports that ([`Journal::set_blocked`]), and no operation completes until the disk
 //! is writable again, which may never happen. So nothing becomes durable meanwhile, and nothing is acknowledged as
 //! durable. Everything acknowledged before stays true while this process lives, because it is in memory too. When the
-//! process ends, the disk is as it was after the last completed operation, which is an ordinary crash; or its content
-//! is lost with the directory, and then the member never votes again (H12).
+//! process ends, there are two cases. Either the disk is as it was after the last completed operation, as in an
+//! ordinary crash. Or its content is lost with the directory, and then the member never votes again (H12).
 //!
-//! # Not here, on purpose
-//! The journal does not read after opening, except for snapshots that peers ask for. It does not retry a failed write;
-//! that stops the node. It knows nothing of quorums.
+//! # What the journal deliberately does not do
+//! The journal does not read after opening, except for snapshots that peers ask for. It does not retry a failed write:
+//! the failure stops the node. It knows nothing of quorums.
 
 mod block;
 mod error;
@@ -173,7 +173,7 @@ pub struct Identity {
     pub nonce: DiskNonce,
     /// The number of times that the node has started on this disk.
     pub incarnation: Incarnation,
-    /// The highest view promised. Nothing of a lower view is accepted.
+    /// The highest view promised. No batch of a lower view is accepted.
     pub promised: View,
     /// Hash of the configuration for which the directory was formatted. For a restored directory, the hash also covers
     /// the backup.
@@ -199,7 +199,8 @@ pub struct Entered {
     pub first: Index,
     /// The configuration of the epoch.
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in member order. Empty while the initial disks still vote.
+    /// The disk that votes for each member, in member order. Empty while the cluster's initial disks are still the
+    /// voters.
     pub disks: Vec<DiskNonce>,
     /// Whether this disk had a vote in an earlier epoch, and has none now.
     pub is_removed: bool,
@@ -212,13 +213,13 @@ pub struct Recovered {
     pub identity: Identity,
     /// Everything up to here is in a snapshot and not in `entries`.
     pub base: Index,
-    /// That snapshot, if it is undamaged. Otherwise the state up to `base` is lost, but known to be committed.
+    /// The snapshot at `base`, if it is undamaged. Otherwise the state up to `base` is lost, but known to be committed.
     pub snapshot: Option<SnapshotSeal>,
     /// At most one entry for each index, in ascending order.
     pub entries: Vec<RecoveredEntry>,
     /// The commit index.
     pub commit_index: Index,
-    /// Whether records were lost that cannot be identified.
+    /// Whether some lost records cannot be identified.
     pub loss: bool,
     /// An index with two different committed batches, if any; `entries` has the first batch. This never happens on a
     /// correct node.
@@ -244,7 +245,7 @@ pub fn format(node: NodeId, nonce: DiskNonce, configuration: &Configuration) -> 
     format_actions(node, nonce, configuration.genesis_hash(), None)
 }
 
-/// Like [`format`], for a disk that joins a running cluster. It votes once a change of the configuration names it.
+/// Like [`format`], for a disk that joins a running cluster. The disk votes once a configuration change names it.
 /// `random` must be random. Returns `None` if the cluster was bootstrapped with another configuration.
 pub fn format_to_join(
     node: NodeId,
@@ -311,13 +312,13 @@ pub struct Journal {
     unsealed: Vec<Header>,
     unsealed_bytes: usize,
     unsealed_since: Time,
-    /// Since when slots or commit index records have waited without a round.
+    /// When slots or commit index records began to wait with no round in progress.
     lazy_since: Option<Time>,
     /// The identity change that has to be durable before any further record is written.
     mark: Option<u64>,
 
-    /// The number of the last record that was appended, needs a sync soon, has entered a round, is durable, and is
-    /// sealed, respectively.
+    /// The number of the last record to reach each stage, in field order: appended, in need of a sync soon, included in
+    /// a round, durable, sealed.
     appended: u64,
     urgent: u64,
     rounds_begun: u64,
@@ -380,8 +381,8 @@ impl Journal {
         };
         let mut copies = tail.items;
         if !recovered.loss {
-            // Do not copy repaired losses: the record of their repair does not cover copies made after it, so they
-            // would count as new losses.
+            // Do not copy repaired losses: the `Whole` record does not cover copies made after it, so the copies would
+            // count as new losses.
             copies.retain(|item| *item != StoredRecord::Loss);
         }
         let journal = Journal {
@@ -429,8 +430,8 @@ impl Journal {
         &self.identity.stored.identity
     }
 
-    /// Raises the promised view. The caller must honor the promise at once. It is durable once a ticket taken after
-    /// this call is covered.
+    /// Raises the promised view. The caller must honor the promise at once. The promise is durable once
+    /// [`Journal::covers`] is true for a ticket taken after this call.
     pub fn promise(&mut self, view: View) {
         let promised = &mut self.identity.stored.identity.promised;
         if view > *promised {
@@ -566,9 +567,9 @@ impl Journal {
         self.round.is_some()
     }
 
-    /// Handles a completed disk operation, and continues sequences in progress: the opening, the switch to the next
-    /// segment, the second half of an identity update. Records that have arrived meanwhile wait for [`Journal::flush`].
-    /// Returns whether `op` belongs to the journal, or the fault that must stop the node.
+    /// Handles a completed disk operation, and continues any multi-step work in progress: the opening, the switch to
+    /// the next segment, the second half of an identity update. Records that have arrived meanwhile wait for
+    /// [`Journal::flush`]. Returns whether `op` belongs to the journal, or the fault that must stop the node.
     pub fn complete(&mut self, now: Time, op: OpId, result: DiskResult, out: &mut Vec<Output>) -> Result<bool, Fault> {
         let Some(file) = self.file_of_op(op) else { return Ok(false) };
         if self.snapshots.complete_read(op, &result) {
@@ -646,7 +647,7 @@ impl Journal {
         self.blocked && !self.is_volatile()
     }
 
-    /// Since when the disk has been full.
+    /// When the disk was found full, if it still is.
     pub fn full_since(&self) -> Option<Time> {
         self.full.map(|full| full.since)
     }

@@ -35,7 +35,7 @@ pub enum Seal {
     /// When its data is synced. Corruption can be located once the record is older than five times the idle time plus
     /// three syncs.
     Lazy,
-    /// When its id slot is synced too. Corruption can be located however new the record is, at the price of a second
+    /// When its id slot is synced too. Corruption can be located even in the newest record, at the price of a second
     /// sync.
     Eager,
 }

@@ -48,14 +48,14 @@ pub enum Record {
         batch: Batch,
     },
     /// Everything up to `index` is committed, with the batches recorded before this record. This record needs no sync
-    /// of its own. After a loss it only covers indexes recorded since: an entry that was recovered without being
-    /// [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is known to be
-    /// committed.
+    /// of its own. After a loss it covers only the indexes recorded since that loss: an entry that was recovered
+    /// without being [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is
+    /// known to be committed.
     CommitIndex {
         index: Index,
     },
     /// The repair of the log is finished: everything that *earlier incarnations* had lost is committed, and recorded
-    /// again. A `CommitIndex` record that covers it comes first.
+    /// again. A `CommitIndex` record that covers the repaired indexes precedes this record.
     Whole,
 }
 
@@ -68,7 +68,7 @@ pub(super) enum StoredRecord {
         index: Index,
         unknown: Unknown,
     },
-    /// A lost record that nothing identifies.
+    /// A lost record that cannot be identified.
     Loss,
 }
 

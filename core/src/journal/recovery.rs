@@ -48,7 +48,7 @@ enum Verdict {
     Unknown,
     /// It was never durable: the log ends before it.
     Torn,
-    /// A durable record was here, and nothing identifies it.
+    /// A durable record was here, and it cannot be identified.
     Loss,
 }
 
@@ -69,8 +69,8 @@ fn verdict(body: BodyState, seal: SlotState, later: bool) -> Verdict {
 /// The end of the recovered log, where the new incarnation continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Tail {
-    /// Position of the last seal in the newest segment. Records from here on may be in the page cache only, or lack
-    /// their slots, and are copied to a fresh segment.
+    /// Position of the last seal in the newest segment. Records from here on might be in the page cache only, or lack
+    /// their slots, so they are copied to a fresh segment.
     pub(super) cut: u32,
     /// Number of records in the segment before the newest, if that is readable.
     pub(super) before: Option<u32>,
@@ -373,7 +373,7 @@ impl<'a> SegmentReader<'a> {
         ordinal < self.durable
     }
 
-    /// Searches for records after the point where the chain of record lengths broke.
+    /// Searches for records after a damaged header, where record lengths no longer lead to the next record.
     fn search(&mut self) -> &BTreeMap<u32, Header> {
         if self.found.is_none() {
             let mut found = BTreeMap::new();

@@ -29,7 +29,7 @@ pub fn seal(disk: &mut dyn ReadDisk, written: Option<u64>) -> Result<Option<Disk
     if is_sealed(&image) {
         return Ok(None);
     }
-    // An old copy lacks later votes, so recovery must not use it.
+    // A retired disk is an old copy that lacks later votes, so recovery must not use it.
     if choose(&image)?.stored.identity.incarnation == Incarnation::LAST {
         return Err(JournalError::Retired);
     }
@@ -50,10 +50,10 @@ fn mark_slots(image: &mut [u8], old: [u8; 4], new: [u8; 4]) {
     }
 }
 
-/// Shows a disk as it was before its seal. A disk without a seal is shown as it is.
+/// Reads a disk as it was before it was sealed. A disk without a seal is read unchanged.
 pub struct Unsealed<'d> {
     disk: &'d mut dyn ReadDisk,
-    /// The identity file without the seal, if there is one.
+    /// The identity file with the seal removed; `None` if the disk is not sealed.
     identity: Option<Vec<u8>>,
     written: Option<u64>,
 }

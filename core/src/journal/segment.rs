@@ -72,7 +72,8 @@ pub(super) struct SegmentHeader {
 pub(super) struct Begin {
     /// Records of the previous segment from this ordinal on are replaced by this segment.
     pub(super) cut: u32,
-    /// Number of records in the segment before the previous one, in case the previous one has no record that says so.
+    /// Number of records in the segment before the previous one, in case the previous one has no record that states
+    /// this number.
     pub(super) before: Option<u32>,
     /// Number of records that were copied here, with their slots, before the identity named this segment.
     pub(super) copies: u32,

@@ -6,17 +6,17 @@
 //! block               crc of what follows 4, number 4, index 8, then its part of the stream
 //! ```
 //! A snapshot is valid once the identity contains its [`SnapshotSeal`]: index, state hash, length, and a checksum over
-//! all blocks. That is better than a seal in the file itself, or a rename. The identity has six copies and survives the
-//! corruption of four, so a damaged snapshot is never mistaken for an unfinished one. The same write that makes the
-//! snapshot valid also names the oldest segment still needed. Before that write the file is a leftover that the next
-//! opening removes; after it, older segments are removed or reused. So a crash between any two disk operations leaves
-//! either the old log, or the snapshot and the log after it.
+//! all blocks. That is better than a seal in the file itself, or a rename, because the identity has six copies and
+//! survives the corruption of four, so a damaged snapshot is never mistaken for an unfinished one. The same write that
+//! makes the snapshot valid also names the oldest segment still needed. Before that write the file is a leftover that
+//! the next opening removes; after it, older segments are removed or reused. So a crash between any two disk operations
+//! leaves either the old log, or the snapshot and the log after it.
 //!
 //! A segment is dropped only if all its records are at or below the snapshot's index. The segment's promises are also
 //! in the identity. A *loss* in a segment (see [`super::recovery`]) may concern any index, so no segment is dropped
 //! until every loss is repaired, and the repair is durable.
 //!
-//! The blocks of a snapshot are written one at a time, each with its own sync, so that group commits meanwhile still
+//! The blocks of a snapshot are written one at a time, each with its own sync, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
 //! A damaged snapshot is replaced by a new one. If the state has not changed, the new one has the same file name, and
@@ -147,7 +147,7 @@ pub(super) struct Snapshots {
     pub(super) segments: Vec<(u64, Index)>,
     /// The segments filled by this incarnation whose files can be reused, ascending.
     pub(super) reusable: VecDeque<u64>,
-    /// Obsolete segments whose files will become the next segments.
+    /// Obsolete segments whose files will be reused for the next segments.
     pub(super) spares: VecDeque<u64>,
     /// Whether the log has lost records that are not repaired yet.
     pub(super) loss: Loss,
@@ -161,7 +161,7 @@ pub(super) enum Loss {
     None,
     /// Not repaired yet.
     Open,
-    /// The losses are repaired, and the `Whole` record has this number.
+    /// The losses are repaired, and this is the record number of the `Whole` record.
     Repaired(u64),
 }
 
@@ -193,7 +193,7 @@ impl Snapshots {
     }
 
     /// Handles an operation that failed because the disk is full. Abandons the snapshot that `op` was writing, or
-    /// retries a removal later. Returns whether `op` was one of these.
+    /// retries a removal later. Returns whether `op` was an operation on a snapshot or an obsolete file.
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
             self.to_remove.push_back(file_of(&draft.seal));
@@ -253,7 +253,7 @@ impl Journal {
         !self.is_volatile() && self.ready() && self.may_create()
     }
 
-    /// Whether a snapshot was abandoned because the disk is full. Reports each case once.
+    /// Whether a snapshot was abandoned because the disk is full. Each abandoned snapshot is reported once.
     pub fn take_lost_draft(&mut self) -> bool {
         core::mem::take(&mut self.snapshots.lost_draft)
     }

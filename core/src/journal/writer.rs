@@ -70,7 +70,7 @@ pub(super) struct Round {
     pub(super) op: OpId,
     pub(super) since: Time,
     segment: u64,
-    /// Number of appended records that this write makes durable.
+    /// Number of appended records that become durable with this write.
     records: u64,
     /// Number of records that are sealed once this write completes.
     seals: u64,
@@ -177,8 +177,8 @@ impl Journal {
         self.segment().number
     }
 
-    /// Whether the identity may be written. Before the fresh segment is complete, a write would record the new
-    /// incarnation together with the old segment.
+    /// Whether the identity may be written. It must not be written before the fresh segment is complete, or it would
+    /// record the new incarnation together with the old segment.
     pub(super) fn may_write_identity(&self) -> bool {
         !matches!(self.stage, WriterStage::Closed | WriterStage::Creating | WriterStage::Copying)
     }
@@ -408,7 +408,8 @@ impl Pieces {
         Self { buffer: Vec::with_capacity(slots * SLOT + records), pieces: Vec::new() }
     }
 
-    /// Adds the slots of one seal. Each names the first and last record of the seal, as each record does for its round.
+    /// Adds the slots of one seal. Each names the first and last record of the seal, just as each record names the
+    /// first and last of its round.
     fn slots(&mut self, headers: &[Header]) {
         let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return };
         let (round_first, round_last) = (first.ordinal, last.ordinal);

@@ -42,7 +42,7 @@ pub struct ClientRequest {
     /// The client's number for the request, repeated in the response. A write is identified by its session and sequence
     /// number instead, and an inquiry by the request that it is about.
     pub tag: u64,
-    /// A frame carries only the name of the program. The driver adds the other fields: see
+    /// Who sent the request. A frame carries only the name of the program. The driver adds the other fields: see
     /// [`ClientRequest::set_caller`].
     pub caller: Caller,
     pub body: Body,
@@ -54,7 +54,7 @@ pub enum Body<P = Bytes> {
     /// Asks for the node's id and its leader.
     Hello,
     /// Asks for the node's id, its cluster, and the members' client addresses. A client sends this first on every
-    /// connection, with the name of its program, and no other request before the answer. With any tag but
+    /// connection, with the name of its program, and sends no other request until it has the answer. Unless the tag is
     /// [`ANNOUNCEMENT`], the connection also gets announcements from then on.
     Members,
     /// Opens a session.
@@ -72,7 +72,7 @@ pub enum Body<P = Bytes> {
         session: SessionId,
         /// The number of the request within the session.
         sequence: Sequence,
-        /// The client has received all replies up to here, or does not need them.
+        /// The client has received, or no longer needs, all replies up to this sequence number.
         acked: Sequence,
         /// The client's remaining timeout. A node refuses a write that it cannot execute in that time.
         timeout: Span,
@@ -87,12 +87,12 @@ pub enum Body<P = Bytes> {
     Inquire {
         request: RequestKey,
     },
-    /// Suggests an election, because the client's requests fail. A node that misses its leader too starts a pre-vote
-    /// now. The response is [`ClientResponse::Done`] in any case.
+    /// Suggests an election, because the client's requests fail. If the node has not heard from its leader either, it
+    /// starts a pre-vote now. The response is [`ClientResponse::Done`] in any case.
     Suggest,
     /// Watches keys. The member answers with [`ClientResponse::Events`], now and after each change, until the watch
-    /// ends or is refused. The tag names the watch in all further messages. No other watch of this connection may have
-    /// it.
+    /// ends or is refused. The tag identifies the watch in all further messages, and must be unique among the watches
+    /// of this connection.
     Watch {
         /// The first revision whose events are wanted.
         from: Revision,
@@ -112,7 +112,7 @@ pub enum Body<P = Bytes> {
     Admin(Admin),
 }
 
-/// A request of an operator. The node answers it without its service.
+/// An operator's request. The node answers it without involving the replicated service.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Admin {
     /// Asks for the node's status.
@@ -121,8 +121,8 @@ pub enum Admin {
     Report,
     /// Asks for the configuration, the members and the learners, with their disks and addresses.
     Roster,
-    /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once another leader is
-    /// heard.
+    /// Asks a leader to transfer its leadership. The response is [`ClientResponse::Done`] once the node has heard from
+    /// another leader.
     Transfer {
         /// The new leader. If this is `None`, the member that answers fastest is chosen.
         to: Option<NodeId>,
@@ -132,12 +132,12 @@ pub enum Admin {
     /// request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
-        /// Accepts that the cluster stops if a new disk fails.
+        /// Make the change even if the cluster would stop when a new disk fails.
         force: bool,
     },
-    /// Asks for a snapshot that has everything up to `above`, for a backup. A node that has no such snapshot starts to
-    /// take one. The response is [`ClientResponse::Snapshot`] at once, so the client repeats the request until there is
-    /// one.
+    /// Asks for a snapshot that covers everything up to `above`, for a backup. A node that has no such snapshot starts
+    /// to take one. It responds with [`ClientResponse::Snapshot`] at once, so the client repeats the request until the
+    /// snapshot exists.
     Snapshot { above: Index },
     /// Asks for a block of the node's snapshot. If the node has another snapshot by now, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
@@ -247,7 +247,7 @@ pub enum ClientResponse<P = Bytes> {
         tag: u64,
         /// The node that responds.
         node: NodeId,
-        /// Its cluster; `None` until that is bootstrapped.
+        /// The node's cluster; `None` until the cluster is bootstrapped.
         cluster: Option<ClusterFacts>,
         /// The client address of each member, as far as this node knows. Only drivers interpret them. See
         /// [`is_address`](super::is_address).
@@ -260,14 +260,15 @@ pub enum ClientResponse<P = Bytes> {
         report: Box<Report>,
     },
     /// Events of a watch, in the order of their revisions. All events of one revision are in one response, unless they
-    /// take several megabytes. Then all responses but the last have only events of that revision, which is both their
-    /// `from` and their `next`.
+    /// take several megabytes. Such a revision is split over several responses. Each of them except the last has only
+    /// events of that revision, and has that revision as both `from` and `next`.
     Events {
         /// From the request.
         tag: u64,
         /// The `next` of the previous response, or the first revision of the watch.
         from: Revision,
-        /// The response has every event in `from..next`. A new watch from here on continues this one.
+        /// The response has every event in `from..next`. A new watch that starts at `next` continues this one without a
+        /// gap.
         next: Revision,
         /// The events, as the service encodes them. It may be empty.
         payload: P,
@@ -389,7 +390,7 @@ pub enum Refusal {
     NotServed { mode: ReadMode },
     /// The leadership was not transferred, for this reason.
     NoTransfer(String),
-    /// Not queued: the leader's disk takes no writes, and the other members could not commit writes without that disk.
+    /// Not queued: the leader's disk accepts no writes, and the other members cannot commit without that disk.
     NoStorage,
     /// Not queued: the service holds more than this many bytes, and the request would add more.
     Full { limit: u64 },

@@ -31,7 +31,7 @@ pub enum PeerMessage<P = Batch> {
     PreVoteReply {
         /// From the request.
         view: View,
-        /// Whether the sender misses its leader too.
+        /// Whether the sender also believes that its leader has failed.
         missing_leader: bool,
         /// The highest view that the sender has promised.
         promised: View,
@@ -86,7 +86,7 @@ pub enum PeerMessage<P = Batch> {
         /// The number of the heartbeat. It also acknowledges all earlier ones.
         round: u64,
         /// Set if the sender's log is incomplete or has an unreadable record: everything up to here must be committed
-        /// to repair it. Zero if the sender waits for a snapshot of the state, so that it could not lead.
+        /// to repair the log. Zero if the sender is waiting for a snapshot of the state, and so cannot lead.
         incomplete_until: Option<Index>,
         /// The sender's newest checkpoint: an index, and the state hash after it. Boxed, like all large and rare
         /// fields, because every message takes as much memory as the largest one.
@@ -123,7 +123,7 @@ pub enum PeerMessage<P = Batch> {
     Forward {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
-        /// The commands. The stamp has no meaning.
+        /// The commands. The batch's stamp is unused.
         batch: P,
         terms: Box<ForwardOptions>,
     },
@@ -190,7 +190,7 @@ pub enum PeerMessage<P = Batch> {
         /// not lead.
         index: Option<Index>,
     },
-    /// Reports how the sender was started. Sent once on each link.
+    /// Reports the sender's start-up settings. Sent once on each link.
     Launched(Box<Launch>),
     /// The sender's [`PeerStatus`], sent periodically on links at which one end has no vote.
     Standing(Box<PeerStatus>),
@@ -211,7 +211,7 @@ pub enum PeerMessage<P = Batch> {
     Batches { batches: Vec<(Index, P)> },
     /// Asks for a `ProbeAck`.
     Probe(Probe),
-    /// Returns a probe. It travels behind all bulk data that the sender has sent before.
+    /// Echoes a probe. It travels behind all bulk data that the sender has sent before.
     ProbeAck(Probe),
     /// Asks the leader for a change of the configuration, on behalf of a client of the sender.
     ForwardChange(Box<ForwardedChange>),
@@ -219,8 +219,8 @@ pub enum PeerMessage<P = Batch> {
     ChangeAnswer {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// Why the leader refused the change, which is final for this request; `None` if the leader is about to propose
-        /// it.
+        /// Why the leader refused the change; a refusal is final for this request. `None` if the leader is about to
+        /// propose the change.
         refusal: Option<Box<str>>,
     },
 }
@@ -245,7 +245,7 @@ pub struct AcceptDigest {
     pub digest: Digest,
     /// As in `Accept`.
     pub commit_index: Index,
-    /// How often the sender has retransmitted the proposal.
+    /// How many times the sender has retransmitted the proposal.
     pub attempt: u32,
 }
 
@@ -268,7 +268,7 @@ pub struct ForwardOptions {
     pub timeouts: Vec<u32>,
 }
 
-/// A disk's progress in the log, and whether it waits for a vote.
+/// A disk's progress in the log, and whether it is waiting to become a voter.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub disk: DiskNonce,
@@ -297,7 +297,7 @@ pub enum ForwardOutcome {
         /// Number of consecutive commands.
         count: u32,
     },
-    /// Some of the commands will get no index. They may be executed anyway.
+    /// The leader will report no index for some of the commands. They may be executed anyway.
     Refused { first: u32, count: u32 },
     /// Some of the commands were refused because of overload, and will never be executed.
     Overloaded { first: u32, count: u32, retry_after: Span },
@@ -438,7 +438,7 @@ pub struct Hello {
 pub enum LinkRefusal {
     /// The binary does not support the level of the cluster.
     Version,
-    /// The first configurations differ, or the backups from which the members were restored.
+    /// The members have different first configurations, or were restored from different backups.
     Genesis,
     /// The node belongs to another cluster.
     Cluster,
@@ -500,7 +500,7 @@ pub struct PromiseEntry<P = Batch> {
     pub index: Index,
     /// The last accepted batch, and the view in which it was accepted. The view has no meaning if `committed` is set.
     pub accepted: Option<(View, P)>,
-    /// In place of `accepted`, to keep the promise short: the view and the digest of that batch.
+    /// The view and the digest of the last accepted batch. Sent in place of `accepted`, to keep the promise short.
     pub omitted: Option<(View, Digest)>,
     /// Whether that batch is known to be committed.
     pub committed: bool,

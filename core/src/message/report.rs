@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// The current role of a node in its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// The node makes its new incarnation durable.
+    /// The node is making its new incarnation durable.
     Opening,
     /// The node waits for the other first members of a new cluster.
     Bootstrapping,
@@ -70,7 +70,7 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// The ids of all members.
     pub members: Vec<NodeId>,
-    /// Itself, and the members with a verified link.
+    /// The node itself, and the members to which it has a verified link.
     pub reachable: Vec<NodeId>,
     /// The commit index.
     pub commit_index: Index,
@@ -103,7 +103,8 @@ pub struct Report {
     pub kept: Utilization,
     /// Bytes of those batches.
     pub kept_bytes: Utilization,
-    /// Committed entries that are not executed yet; `None` while it waits for a snapshot or repairs its log.
+    /// Number of committed entries that are not executed yet; `None` while the node waits for a snapshot or repairs its
+    /// log.
     pub lag: Option<u64>,
     pub usage: Usage,
     /// How each member was started: this member, and every member that it has connected to since its start.
@@ -151,7 +152,7 @@ impl fmt::Display for AlarmKind {
 }
 
 /// How a member was started. The other members keep this, to show operators how to restart the member when it is down.
-/// The driver provides the texts, and the protocol ignores them.
+/// The driver provides the strings, and the protocol ignores them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Launch {
     /// The host name of its machine.
@@ -214,18 +215,18 @@ pub struct Host {
     pub durable: bool,
     /// The 99th percentile of the duration of the last few thousand group commits; zero if there were none.
     pub sync_p99: Span,
-    /// Bytes of the file system with the data directory.
+    /// Used and total bytes of the file system that holds the data directory.
     pub disk: Utilization,
-    /// Bytes of the machine's memory, or of the part that the process may use.
+    /// Used and total bytes of the machine's memory, or of the part that the process may use.
     pub memory: Utilization,
-    /// Connections of clients, in all protocols.
+    /// Number of client connections, over all protocols.
     pub clients: Utilization,
     /// The number of files that the process needs at the maximum number of connections, and the number that it may
     /// open.
     pub files: Utilization,
-    /// Whether its data directory takes writes.
+    /// Whether the data directory accepts writes.
     pub storage: Storage,
-    /// The loopback address on which it listens for peers, if other members are on other machines.
+    /// The node's peer address, if it is a loopback address although other members are on other machines.
     pub loopback: Option<String>,
     /// How long writes have waited without any progress of the log.
     pub commit_wait: Span,
@@ -237,7 +238,7 @@ pub struct Host {
     pub certificate: Option<Certificate>,
 }
 
-/// How often a member has refused clients at one of its limits.
+/// How many times a member has refused clients because it had reached one of its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Refusals {
     /// Requests refused as overloaded.
@@ -257,14 +258,14 @@ pub struct Certificate {
     pub not_after: u64,
     /// Why the files on disk were rejected, if they differ from the certificate in use.
     pub reload_error: Option<String>,
-    /// Its extended key usage allows servers.
+    /// Whether its extended key usage allows server authentication.
     pub is_for_servers: bool,
     /// Any reason, other than the certificate's dates and key usage, why some clients may fail with the files in use.
     pub defect: Option<String>,
 }
 
-/// Whether a data directory takes writes, and if not, why. The member recovers by itself from every problem except
-/// [`Storage::Gone`].
+/// Whether a data directory accepts writes, and if not, why. The member recovers automatically from every problem
+/// except [`Storage::Gone`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Storage {
     #[default]
@@ -275,7 +276,7 @@ pub enum Storage {
     ReadOnly,
     /// The operating system lacks another resource, such as memory or file descriptors. The text is its error message.
     Shortage(String),
-    /// An operation on the file system has not ended for ten seconds.
+    /// An operation on the file system has been hanging for ten seconds.
     Silent,
     /// The directory, or a file in it, was deleted, replaced or unmounted. The text says what is missing. The member's
     /// state exists only in its memory, unless the same directory comes back.

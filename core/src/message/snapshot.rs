@@ -1,9 +1,9 @@
-//! The description of a snapshot, by which members and clients copy it.
+//! The description of a snapshot that members and clients use to copy it.
 
 use crate::ids::Index;
 use serde::{Deserialize, Serialize};
 
-/// The largest block of a snapshot in bytes, because a block is sent in the header of a message.
+/// The maximum size of a snapshot block in bytes. It is limited because a block is sent in the header of a message.
 pub const SNAPSHOT_BLOCK_MAX: u32 = 512 << 10;
 
 /// Identifies a snapshot and proves that it is complete.

@@ -26,8 +26,8 @@ pub(super) struct Announcements {
 }
 
 impl<S: Service> Node<S> {
-    /// Answers a request for the members. A client that does not want to subscribe to changes uses the tag
-    /// [`ANNOUNCEMENT`].
+    /// Answers a request for the members, and subscribes the connection to changes. A client that does not want to
+    /// subscribe uses the tag [`ANNOUNCEMENT`].
     pub(super) fn subscribe_to_members(&mut self, connection: ConnectionId, tag: u64) -> ClientResponse {
         if tag != ANNOUNCEMENT {
             self.announcements.subscribers.insert(connection);

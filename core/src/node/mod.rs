@@ -70,13 +70,13 @@ pub enum OpenError {
     LogGap(LogGap),
     /// The journal holds a promise of a view higher than any cluster reaches.
     Promise(View),
-    /// The configuration on the disk is not one that this cluster can have.
+    /// The configuration on the disk cannot result from changes to this cluster's first configuration.
     Configuration,
     /// The cluster has a higher level than the options of the node permit.
     Level(u32),
 }
 
-/// Advice to the operator of a data directory with content that no correct node writes.
+/// Advice to the operator when a data directory has content that no correct node writes.
 const KEEP_ADVICE: &str =
     "Keep this data directory, and report this as a fault of Ios. The others go on without this member";
 
@@ -124,7 +124,7 @@ const INLINE_APPLY_MAX: usize = 8;
 pub struct Node<S> {
     config: NodeConfig,
     phase: Phase,
-    /// The latest time passed in by the driver. An earlier time is ignored.
+    /// The latest time passed in by the driver. If the driver passes an earlier time, this one stays.
     now: Time,
     /// The latest [`Input::TimeOfDay`].
     unix_ns: u64,
@@ -143,9 +143,9 @@ pub struct Node<S> {
     snapshotter: Option<Snapshotter>,
     /// The state that is being restored from a peer's snapshot.
     restoring: Option<Restorer<S>>,
-    /// That state once complete, while its snapshot is being sealed.
+    /// The restored state once it is complete, while its snapshot is being sealed.
     restored: Option<(Machine<S>, ConfigurationHistory)>,
-    /// The revisions in the durable snapshot, and in the one that was begun last.
+    /// The revision of the durable snapshot, and the revision of the most recently started snapshot.
     revisions: (Revision, Revision),
     /// The largest size of the service's history since a snapshot was last begun, requested or restored.
     history_peak: u64,
@@ -164,15 +164,15 @@ pub struct Node<S> {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// The journal makes this incarnation durable. No message leaves before that.
+    /// The journal is making this incarnation durable. No message is sent before that.
     Opening,
     Running,
     /// Shutting down: the node leads, and transfers its leadership first.
     HandingOver,
     /// Shutting down: waits for the disk.
     Stopping,
-    /// A member refused this node because it knows a later incarnation of its disk. The node waits until the journal
-    /// has recorded that, so that it cannot be restarted.
+    /// A member refused this node because that member knows a later incarnation of this node's disk. This node waits
+    /// until its journal has recorded the refusal, so that it cannot be restarted.
     Retiring {
         by: NodeId,
         ticket: Ticket,
@@ -297,7 +297,7 @@ impl<S: Service> Node<S> {
                 let is_write = matches!(request.body, Body::Write { .. });
                 self.client(out, connection, request);
                 if is_write {
-                    // The write is queued or refused. Nothing follows from it before the next [`Input::Wake`].
+                    // The write is queued or refused. Nothing else happens until the next [`Input::Wake`].
                     return;
                 }
             }
@@ -342,8 +342,8 @@ impl<S: Service> Node<S> {
         self.settle(out, false);
     }
 
-    /// When to feed [`Input::Wake`], and the timer that asks for it. `Timer::Turn` is due as soon as the driver has fed
-    /// all other ready input: it ends the loop iteration.
+    /// When the driver must feed [`Input::Wake`], and which timer requires it. `Timer::Turn` is due as soon as the
+    /// driver has fed all other ready input: it ends the loop iteration.
     pub fn deadline(&self) -> Option<(Time, Timer)> {
         if self.phase == Phase::Stopped {
             return None;
@@ -368,8 +368,8 @@ impl<S: Service> Node<S> {
         first.map(|time| (time, Timer::Clock))
     }
 
-    /// Consumes a member that will never vote again. Returns the state in its snapshot, unless that is lost, and the
-    /// answer that it would give to a `Prepare` for all entries above the snapshot.
+    /// Consumes a member that will never vote again. Returns the state in its snapshot, unless the snapshot is lost,
+    /// and the answer that it would give to a `Prepare` for all entries above the snapshot.
     pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
@@ -465,7 +465,7 @@ impl<S: Service> Node<S> {
         self.addresses().into_iter().filter_map(|(id, addresses)| Some((id, addresses.client?))).collect()
     }
 
-    /// The status with the fill levels of queue and log.
+    /// The status, together with the utilization of the queue and the log.
     pub fn report(&self) -> Report {
         let options = &self.config.options;
         Report {
@@ -673,8 +673,8 @@ impl<S: Service> Node<S> {
             || self.with_turn(out, |replica, turn| replica.disk_stalls(turn))
     }
 
-    /// Stops a node that runs on an old copy of its disk, once the journal has recorded that. Without the record, each
-    /// restart would increment the incarnation, until the old copy appeared to be the newest (H12).
+    /// Stops a node that runs on an old copy of its disk, once the journal has recorded that the copy is old. Without
+    /// the record, each restart would increment the incarnation, until the old copy appeared to be the newest (H12).
     fn retire(&mut self, out: &mut Vec<Output>, by: NodeId, ticket: Ticket) {
         self.phase = Phase::Retiring { by, ticket };
         if self.journal.covers(ticket) {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 /// Maximum bytes of `queue`, and separately of `slow`. Further reads are refused.
 const BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes of reads held back for one slow client. One read may exceed the limit.
+/// Maximum bytes of reads held back for one slow client. The last read may exceed the limit.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads that are ready to be answered.
@@ -53,7 +53,7 @@ impl ReadyReads {
         Ok(())
     }
 
-    /// The next read: `Ok` if it is to be answered, `Err` if it is to be refused. Slow clients come after all others.
+    /// The next read: `Ok` if it should be answered, `Err` if it should be refused. Slow clients come after all others.
     pub fn next(&mut self) -> Option<Result<Read, Read>> {
         while let Some(read) = self.queue.pop_front() {
             self.queued -= weight(&read);
@@ -96,7 +96,7 @@ impl ReadyReads {
         Ok(())
     }
 
-    /// A client's send buffer is full (`open` is false) or has drained.
+    /// Records that a client's send buffer is full (`open` is false) or has drained.
     pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
         self.ring.retain(|other| *other != connection);
         if !open {
@@ -121,7 +121,8 @@ impl ReadyReads {
     }
 }
 
-/// Approximate memory of a read. It is the same on every machine, because the simulator must be deterministic.
+/// Approximate memory use of a read, in bytes. It is the same on every machine, because the simulator must be
+/// deterministic.
 fn weight(read: &Read) -> usize {
     64 + read.payload.len()
 }

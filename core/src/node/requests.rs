@@ -21,7 +21,7 @@ use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 
 /// Maximum bytes of read results in one step; the last result may exceed the limit. A short query may have a long
-/// result, and the driver must see a slow client before too many results have piled up.
+/// result, and the driver must be able to notice a slow client before too many results have piled up.
 const ANSWERS_PER_STEP: usize = 1 << 20;
 /// Each result counts as at least this many bytes.
 const ANSWER_MIN: usize = 64;
@@ -149,7 +149,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// A member without a leader accepts only stale watches, because it may be cut off from the others.
+    /// Checks that this member can serve a watch. A member without a leader accepts only stale watches, because it may
+    /// be cut off from the others.
     fn may_watch(&self, watch: &[u8]) -> Result<(), Refusal> {
         if !self.participates() || self.replica.has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
@@ -183,8 +184,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Answers reads up to [`ANSWERS_PER_STEP`], and in addition one read of a slow client, so that other clients
-    /// cannot starve it.
+    /// Answers reads until their results total [`ANSWERS_PER_STEP`] bytes. Also answers one read of a slow client, so
+    /// that other clients cannot starve that client.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;
@@ -222,7 +223,7 @@ impl<S: Service> Node<S> {
     }
 }
 
-/// A session command is urgent, and has no deadline.
+/// Builds the request for a session command. Such a request is urgent, and has no deadline.
 fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request {
     Request { waiter, caller, command, deadline: Time::NEVER, is_urgent: true }
 }

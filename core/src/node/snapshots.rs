@@ -21,7 +21,8 @@ use crate::{
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 
-/// Maximum number of blocks that are read for clients at the same time. The remaining disk reads are left for peers.
+/// Maximum number of blocks that are read for clients at the same time. The rest of the journal's read capacity is left
+/// for peers.
 const BLOCK_REQUESTS_MAX: usize = 4;
 const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";
 const NO_SNAPSHOTS: &str = "this member can take no snapshot, because its disk is full or it keeps no journal";
@@ -81,7 +82,7 @@ impl<S: Service> Node<S> {
         self.machine.snapshot_end();
     }
 
-    /// The disk has no room for the snapshot that was being taken or received.
+    /// Abandons the snapshot that was being taken or received, because the disk has no room for it.
     pub(super) fn lose_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
         self.restoring = None;
@@ -150,8 +151,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// A snapshot is durable. If it was received from a peer, it is installed. In any case the log up to its index can
-    /// be compacted.
+    /// Handles a snapshot that has become durable. If it was received from a peer, it is installed. In any case the log
+    /// up to its index can be compacted.
     fn sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
             (self.machine, self.history) = (machine, history.clone());
@@ -185,7 +186,8 @@ impl<S: Service> Node<S> {
         Ok(None)
     }
 
-    /// The newest snapshot, if it has everything up to `above`. Otherwise, the next step starts to take one.
+    /// Returns the newest snapshot if it covers everything up to `above`. Otherwise returns `None`, and the next step
+    /// starts to take such a snapshot.
     pub(super) fn snapshot_above(&mut self, above: Index) -> Result<Option<SnapshotSeal>, Refusal> {
         let newest = self.journal.snapshot().copied().filter(|seal| seal.index >= above);
         if newest.is_some() {

@@ -1,8 +1,8 @@
 //! Adaptive thrifty mode: measures whether it is faster to send a batch to a quorum only, instead of to every member.
 //!
-//! Asking every member protects a batch from a slow acceptor. The price is one message and one sync for each member
-//! that was not needed. If members have separate machines, those machines bear that cost, and the fastest answers win.
-//! If they share a disk, processors or an uplink, the unneeded members slow down the needed ones.
+//! Asking every member keeps one slow acceptor from delaying a batch. The price is one message and one sync for each
+//! member that was not needed. If members run on separate machines, that extra work delays no other member. If they
+//! share a disk, processors or an uplink, the unneeded members slow down the needed ones.
 //!
 //! So with `thrifty = auto` a leader uses one mode, and regularly tries the other: every [`PERIOD`] batches contain a
 //! *trial* of [`BLOCK`] batches. It compares the second half of the trial, when members that were left out before have
@@ -19,7 +19,7 @@ use crate::{ids::Index, time::Span};
 const BLOCK: u64 = 32;
 /// There is one trial in this many batches.
 const PERIOD: u64 = 16 * BLOCK;
-/// Samples of each mode needed for a comparison, so that a few outliers do not decide it.
+/// Number of samples of each mode needed for a comparison, so that a few outliers do not decide it.
 const SAMPLES_MIN: u64 = 128;
 /// The other mode must be faster by at least `1 / MARGIN_DIVISOR` of the current mode's mean time.
 const MARGIN_DIVISOR: u64 = 16;
@@ -101,8 +101,8 @@ impl AdaptiveThrifty {
 mod tests {
     use super::*;
 
-    /// Runs `periods` periods in which a batch takes 500 us if every member is asked, and `quorum_only` if only a
-    /// quorum is.
+    /// Simulates `periods` periods. A batch takes 500 us if every member is asked, and `quorum_only` us if only a
+    /// quorum is asked.
     fn lead(mode: &mut AdaptiveThrifty, periods: u64, quorum_only: u64) {
         for index in (1..=periods * PERIOD).map(Index) {
             let thrifty = mode.applies(index);

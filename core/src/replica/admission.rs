@@ -34,7 +34,7 @@ use core::fmt;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// No more commands are queued beyond this many bytes: the limit on their number alone would not bound memory.
+/// The queue's limit in bytes. The limit on the number of commands alone would not bound memory.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The largest send window in bytes. If a link suddenly slows down, a lease refresh may wait behind this many bytes.
 const WINDOW_MAX: u64 = 8 << 20;
@@ -43,7 +43,7 @@ const WINDOW_MAX: u64 = 8 << 20;
 const TARGET_MAX: Span = Span::millis(125);
 /// The longest expected delay in the queue, in election timeouts.
 const DELAY_MAX: u64 = 4;
-/// The commands of a client are not urgent while it has this many bytes of urgent ones in the queue.
+/// Once a connection has this many bytes of urgent commands queued, its further commands count as ordinary.
 const URGENT_SHARE: usize = 16 << 10;
 /// A small command bypasses a congested queue if the average queued command is this many times as large, and fewer than
 /// [`BYPASS_MAX`] urgent commands are waiting.
@@ -73,7 +73,7 @@ pub enum Waiter {
 }
 
 impl Waiter {
-    /// Whether `command` can be the one that this client waits for. Only writes can be told apart.
+    /// Whether `command` could be the one that this client waits for. Only writes have an identity to compare.
     pub(super) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
         self.connection().is_some() && self.write() == command.write()
     }
@@ -135,7 +135,7 @@ pub(super) struct Queued {
     arrived: Time,
     /// The queue number. It increases from the front of each queue to the back.
     number: u64,
-    /// The connection whose share of urgent commands it uses.
+    /// The connection whose share of urgent bytes this command counts against.
     share: Option<ConnectionId>,
 }
 
@@ -228,7 +228,8 @@ pub(super) struct Backlog {
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     shares: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
-    /// The number and byte count of each group of urgent commands in flight. The send window does not count them.
+    /// For each group of urgent commands in flight: the number it was sent under, and its size in bytes. The send
+    /// window does not count these commands.
     urgent_flights: VecDeque<(u64, u64)>,
     urgent_in_flight: u64,
 }
@@ -278,19 +279,19 @@ impl Backlog {
 
     // ---- Arrival.
 
-    /// Whether a write is queued here, or has left and is not finished.
+    /// Whether a write is queued here, or has left the queue and is not finished yet.
     #[inline]
     pub(super) fn has(&self, write: RequestKey) -> bool {
         self.writes.get(write).is_some()
     }
 
-    /// Whether a write or a registration of this client is queued here, or has left and is not finished.
+    /// Whether a write or a registration of this client is queued here, or has left the queue and is not finished yet.
     pub(super) fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
         self.has(request) || self.registrations.contains(&(connection, request))
     }
 
-    /// Gives the queue position of a write to its retry. Returns the waiter of the earlier attempt, if that is still
-    /// queued.
+    /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of that attempt, or
+    /// `None` if it is no longer queued.
     pub(super) fn take_over(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queued = [&mut self.urgent, &mut self.ordinary].into_iter().find_map(|queue| {
@@ -347,7 +348,7 @@ impl Backlog {
             && self.urgent.len() < BYPASS_MAX
     }
 
-    /// The time after which the queue may have room for a request; `None` if it has room now.
+    /// How long the client should wait before it retries this request; `None` if the queue has room for it now.
     #[inline]
     fn overload_delay(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
         // Ordinary commands cannot take the room of urgent ones.
@@ -454,14 +455,14 @@ impl Backlog {
         bytes as u64
     }
 
-    /// The commands up to `number` have passed the bottleneck.
+    /// Records that the commands sent under numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
         self.window.acknowledge(now, number);
         self.acknowledge_urgent(number);
     }
 
-    /// The urgent commands up to `number` have passed the bottleneck.
+    /// Records that the urgent commands sent under numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge_urgent(&mut self, number: u64) {
         while let Some((_, bytes)) = self.urgent_flights.pop_front_if(|(sent, _)| *sent <= number) {

@@ -19,7 +19,7 @@ use crate::time::{Span, Time};
 const DELAY_MAX: Span = Span::millis(1);
 /// An active client sends its next request within this time.
 const THINK_TIME_MAX: Span = Span::millis(10);
-/// The highest concurrency is remembered for one to two times this many batches.
+/// The peak number of concurrent requests is remembered for the current and the previous period of this many batches.
 const PERIOD: usize = 16;
 /// Weight of the running average against one new measurement.
 const AVERAGE_WEIGHT: u64 = 7;
@@ -61,7 +61,7 @@ impl BatchDelay {
             Span((self.average_latency.0.saturating_mul(AVERAGE_WEIGHT).saturating_add(span.0)) / (AVERAGE_WEIGHT + 1));
     }
 
-    /// How long a batch waits for more requests while `in_flight` are in progress.
+    /// How long a batch waits for more requests while `in_flight` requests are in progress.
     pub(super) fn delay(&self, in_flight: usize) -> Span {
         let none_is_missing = in_flight >= self.peaks[0].max(self.peaks[1]);
         if none_is_missing { Span::ZERO } else { DELAY_MAX.min(Span(self.average_latency.0 / 2)) }
@@ -72,7 +72,7 @@ impl BatchDelay {
 mod tests {
     use super::*;
 
-    /// Batches of the given sizes, each with all requests in progress at once, that take 600 us each.
+    /// The state after batches of the given sizes. Each took 600 us, and all its requests were in progress at once.
     fn after(batches: &[usize]) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
         for in_flight in batches {

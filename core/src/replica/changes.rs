@@ -67,11 +67,11 @@ impl Replica {
         respond(turn, client, result);
     }
 
-    /// Takes a change from a follower, unless this node does not lead its view or has seen the message.
+    /// Handles a forwarded change. It is ignored if this node does not lead the view it names, or if it is a duplicate.
     pub(super) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
         let latest = match &mut self.role {
-            // Changes travel in one lane with urgent commands, so their numbers arrive in order.
+            // Changes share a lane with urgent commands, so the message numbers of both arrive in order.
             Role::Leader(leader) if leader.view == view => {
                 leader.forwarded.entry((from, true)).or_insert((Incarnation(0), 0))
             }
@@ -185,7 +185,7 @@ impl Replica {
         }
     }
 
-    /// Checks that a new disk is connected and up to date, and that the disk which it replaces is unresponsive.
+    /// Checks that a new disk is connected and up to date, and that the disk it replaces is unresponsive.
     fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
         if self.links.learners().all(|learner| learner != (id, disk)) {
             return Err(format!("disk {disk} is not connected as {id}"));
@@ -199,7 +199,8 @@ impl Replica {
         }
     }
 
-    /// Whether a learner waits for a vote, and has everything that was committed one or two election timeouts ago.
+    /// Whether a learner is waiting to become a voter, and has everything that was committed one or two election
+    /// timeouts ago.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
         let recent = now - self.options.election_timeout;
         self.links.status(id).is_some_and(|(status, at)| {

@@ -77,7 +77,7 @@ pub enum Decision {
     Install(NodeId),
     /// The batch with this digest is decided, and only these members have it.
     Fetch(Digest, NodeSet),
-    /// The answers do not decide yet.
+    /// The answers so far are not enough to decide.
     Wait,
 }
 

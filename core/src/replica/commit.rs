@@ -50,15 +50,17 @@ pub(super) struct CommitTracker {
     view_commit_index: (View, Index),
     fetch: Option<Fetch>,
     counter: u64,
-    /// Ring distance of the last member that returned no entries; zero after progress. See [`Replica::neighbour`].
+    /// Ring distance of the last member that returned no entries. Reset to zero when a fetch advances the commit index.
+    /// See [`Replica::neighbour`].
     ring_position: u8,
     /// Members that are not asked first: they did not answer, or took long to report that they have nothing.
     silent: NodeSet,
     /// When the first member was added to `silent`.
     silent_since: Time,
-    /// The fetch timeout, if longer than a retry interval. It is twice the time of the last answer, and
-    /// doubles with each answer that came too late. Answers may be large and links slow: a replica that always asks
-    /// elsewhere before an answer has arrived would discard it, and load the links with the same data for ever.
+    /// The fetch timeout; it applies if it is longer than the retry interval. It is twice the time that the last answer
+    /// took, and doubles whenever an answer comes too late. Answers may be large and links slow. With a shorter
+    /// timeout, a replica would always ask elsewhere first, discard the late answer, and so load the links with the
+    /// same data for ever.
     fetch_timeout: Span,
 }
 
@@ -69,9 +71,9 @@ struct Fetch {
     at: Time,
 }
 
-/// The log is incomplete: recovery could not identify every lost record, so any index may have held one. Repair ends
-/// when everything up to `until` is committed here. `until` is one window above a leader's commit index, which a
-/// request of this incarnation has obtained.
+/// The log is incomplete: recovery could not identify every lost record, so any index may have lost a record. Repair
+/// ends when everything up to `until` is committed here. `until` is one window above a leader's commit index, taken
+/// from the answer to a request of this incarnation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Incomplete {
     until: Option<Index>,
@@ -138,7 +140,7 @@ impl CommitTracker {
     }
 }
 
-/// The member to ask after `last`, in rotation.
+/// The next member of `peers` after `last`, wrapping around at the end.
 pub(super) fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId> {
     peers.iter().find(|node| last.is_none_or(|last| *node > last)).or_else(|| peers.iter().next())
 }
@@ -214,8 +216,8 @@ impl Replica {
         }
     }
 
-    /// Learns from an `Accept` or `Delegate`: from its commit index, and from the fact that its own index was within
-    /// the window.
+    /// Advances the commit index from an `Accept` or `Delegate`. The message carries a commit index, and its own index
+    /// implies that everything a window below it is committed.
     pub(super) fn learn_from_accept(&mut self, turn: &mut Turn, view: View, index: Index, commit_index: Index) {
         let implied = Index(index.0.saturating_sub(self.configuration.window()));
         if self.configuration.implicit_commit() && implied > commit_index {
@@ -289,7 +291,7 @@ impl Replica {
         // The range ends before the first large batch that is already committed here, so that it is not sent again.
         let is_held = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
         let to = (from.0..=to.0).take(FETCH_ENTRIES as usize).find(is_held).map_or(to, |at| Index(at - 1));
-        // A learner does not use the ring, because the leader has to see whether it is up to date.
+        // A learner does not use the ring, because the leader needs its requests to see whether it is up to date.
         let uses_ring = self.options.thrifty == Thrifty::On && !incomplete && self.links.votes();
         let peer = if uses_ring { self.neighbour(turn.now).unwrap_or(peer) } else { peer };
         if peer == self.me {
@@ -307,9 +309,9 @@ impl Replica {
     /// whole round has found nothing; the next round includes them.
     ///
     /// In thrifty mode all members that the leader leaves out lack the same batches. If they all fetched from the
-    /// leader, every batch would leave it as often as without thrifty mode. Instead they ask each other: the leader
-    /// sends a batch to one of them, and it travels on around the ring. A member that finds nothing reaches the leader
-    /// in the end.
+    /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
+    /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
+    /// the others eventually asks the leader.
     fn neighbour(&mut self, now: Time) -> Option<NodeId> {
         let reachable = self.sources();
         let answering = reachable.difference(self.commits.silent_at(now, self.options.election_timeout));
@@ -453,10 +455,10 @@ impl Replica {
 
     // ---- Incomplete logs.
 
-    /// Sets the index up to which an incomplete log must be committed to be repaired. `commit_index` is that of a
-    /// leader with an open window, obtained by a request of this incarnation. Each lost record was proposed by that
-    /// leader, or by a leader of an earlier view whose commit index at the time lies within this leader's recovered
-    /// range. So it is at most one window above `commit_index`.
+    /// Sets the index up to which an incomplete log must be committed to count as repaired. `commit_index` comes from a
+    /// leader with an open window, in answer to a request of this incarnation. Each lost record was proposed by that
+    /// leader, or by an earlier leader whose commit index at the time lies within that leader's recovered range. So
+    /// every lost record is at most one window above `commit_index`.
     fn set_repair_target(&mut self, commit_index: Index) {
         let window = self.configuration.window();
         if let Some(incomplete) = &mut self.incomplete {

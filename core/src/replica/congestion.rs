@@ -35,14 +35,14 @@ pub(super) struct BulkTransfer {
     moved: Time,
     /// When the last probe was sent; `None` once it is answered.
     probed: Option<Time>,
-    /// Answers to requests before this time have arrived, or are lost.
+    /// Answers to requests that were sent before this time have either arrived or been lost.
     drained: Time,
     /// The batches up to this index have arrived, or are lost.
     delivered: Index,
 }
 
 impl Replica {
-    /// Bulk data moves on the link to `peer`.
+    /// Records that bulk data is moving on the link to `peer`.
     pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
         if !self.is_peer(peer) || !self.links.is_known(peer) {
             return turn.ignore(Ignored::Unverified);
@@ -76,7 +76,7 @@ impl Replica {
         self.transfers.get(&peer).filter(|transfer| now.since(transfer.moved) < self.options.election_timeout)
     }
 
-    /// Whether this replica lacks chosen batches, and a link was too slow for them before the leader fell silent.
+    /// Whether this replica lacks chosen batches, and bulk data was still moving shortly before the leader fell silent.
     pub(super) fn is_far_behind(&self, now: Time) -> bool {
         let recent = self.options.election_timeout.times(3);
         self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < recent)
@@ -91,8 +91,8 @@ impl Replica {
         may_be
     }
 
-    /// The last chosen index whose batch is not in flight from the leader. If no batch up to that index is missing,
-    /// sends a probe to learn a later such index.
+    /// The highest chosen index that may be fetched, because its batch is no longer in flight from the leader. If no
+    /// batch up to that index is missing, sends a probe to raise this limit.
     pub(super) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
         let leader = self.following.filter(|_| self.links.votes());
         let Some((leader, transfer)) = leader.and_then(|leader| Some((leader, self.transfer(turn.now, leader)?)))

@@ -58,7 +58,7 @@ pub(super) struct Proposal {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delegations {
     running: BTreeMap<Index, Delegation>,
-    /// Latency of the peers. A delegate sends no heartbeats, so it only knows which peers were late.
+    /// Latency of the peers. A delegate sends no heartbeats, so it knows only which peers were late.
     latency: PeerLatency,
 }
 
@@ -121,8 +121,8 @@ impl Replica {
         trusted.take_while(move |(lag, _)| *lag <= longest).map(|(_, node)| node)
     }
 
-    /// Healthy members with their lag, the fastest first. Ties are ordered by id, starting after this node, so that
-    /// different nodes prefer different members.
+    /// Healthy members with their lag, the fastest first. Ties are ordered by id, starting after this node's id, so
+    /// that different nodes prefer different members.
     pub(super) fn by_latency(&self, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
         let mut ranked = [(u32::MAX, u8::MAX, self.me); MEMBERS_MAX];
         let mut count = 0;
@@ -315,8 +315,8 @@ impl Replica {
         let (view, me, others) = (self.promised, self.me, self.others());
         let known = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
-        // Drops finished proposals. The leader knows everything up to its own commit index. It does not need this
-        // delegate to learn about batches that are already committed here.
+        // Drop finished proposals. The leader already knows every batch up to its own commit index, and it can learn
+        // about the batches that are committed here without this delegate.
         running.retain(|index, running| {
             let held = log.at(*index).accepted.as_ref();
             *index > known && held.is_some_and(|(_, batch)| batch.digest() == running.digest)

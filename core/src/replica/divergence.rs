@@ -23,13 +23,15 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 /// The state hash is recorded at every index that is a multiple of this.
 pub const CHECKPOINT_EVERY: u64 = 64;
-/// Maximum number of checkpoints kept. A follower that is further behind or ahead is compared once it has caught up.
+/// Maximum number of checkpoints kept. A follower that is further behind or ahead than they reach is not compared until
+/// the gap has closed.
 const CHECKPOINTS_MAX: usize = 128;
 
 /// Checkpoints of this replica, and at a leader the results of the comparison.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Checkpoints {
-    /// The latest checkpoints of this replica, ascending: index, and state hash after it.
+    /// The latest checkpoints of this replica, in ascending order. Each is an index and the state hash after that
+    /// index.
     own: VecDeque<(Index, u64)>,
     /// At a leader: the index at which each follower was last compared, and whether it agreed.
     compared: BTreeMap<NodeId, (Index, bool)>,
@@ -63,7 +65,7 @@ impl Replica {
         self.checkpoints.own.back().copied()
     }
 
-    /// Drops the results of an earlier leadership.
+    /// Drops the comparison results from an earlier view that this node led.
     pub(super) fn reset_comparisons(&mut self) {
         self.checkpoints.compared.clear();
     }
@@ -89,7 +91,8 @@ impl Replica {
         }
     }
 
-    /// The leader reports that it and a majority had a different state than this replica after `index`.
+    /// Handles the leader's report that this replica's state after `index` differs from that of the leader and a
+    /// majority.
     pub(super) fn divergence_reported(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
         if self.following != Some(from) || matches!(self.role, Role::Leader(_)) {
             return turn.ignore(Ignored::OldView);

@@ -78,7 +78,7 @@ const REQUEST_NUMBER_BITS: u32 = 40;
 pub(super) struct Epochs {
     /// The first index that this epoch decides. Everything below it is committed.
     pub(super) first: Index,
-    /// Set while the end of the epoch is being recorded: the commit index in that record.
+    /// While the end of the epoch is being recorded, this holds the commit index in that record.
     recording: Option<Index>,
     /// Whether the identity that records the new epoch is still waiting to become durable.
     pub(super) entering: bool,
@@ -88,7 +88,7 @@ pub(super) struct Epochs {
     pub(super) leaves_at: Option<Time>,
     /// The latest view of a later epoch seen in a peer's message.
     latest_view: View,
-    /// The latest `Prepare` of a later epoch: its sender, and the first index asked for.
+    /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
     deferred_prepare: Option<(NodeId, View, Index)>,
 }
 
@@ -146,7 +146,7 @@ impl Replica {
     }
 
     /// Whether this replica has the state and the entries that a leader needs. Entries of earlier epochs must be
-    /// fetched, because the voters of this one cannot decide them.
+    /// fetched first, because the voters of this epoch cannot decide them.
     pub(super) fn may_campaign(&self) -> bool {
         !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.participates()
     }
@@ -181,7 +181,7 @@ impl Replica {
         true
     }
 
-    /// The end of the epoch is recorded: enters the epoch that governs the next index.
+    /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
     pub(super) fn enter_epoch(&mut self, turn: &mut Turn) {
         let recorded = self.epochs.recording.take().expect("the end was being recorded");
         let next = self.log.history().ahead(self.log.commit_index());
@@ -258,14 +258,15 @@ impl Replica {
             && (latest().epoch() > self.epoch() || self.epochs.entering && latest() > View::ZERO)
     }
 
-    /// Whether both ends of the link vote in this epoch, or the message is not about votes.
+    /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is not a
+    /// vote.
     #[inline]
     pub(super) fn counts(&self, from: NodeId, message: &PeerMessage) -> bool {
         self.links.votes() && self.links.is_verified(from) || message.concerns_commits()
     }
 
-    /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Both may raise the commit
-    /// index.
+    /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
+    /// commit index.
     #[cold]
     pub(super) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if self.is_ahead(message) {
@@ -286,7 +287,7 @@ impl Replica {
         turn.ignore(Ignored::NotRunning);
     }
 
-    /// Fetches the rest of this epoch from `peer`, if a later one is known to exist.
+    /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
     pub(super) fn catch_up(&mut self, turn: &mut Turn, peer: NodeId) {
         if self.epochs.latest_view.epoch() <= self.epoch() || self.epoch_is_over() || self.has_lost_state() {
             return;

@@ -49,15 +49,15 @@ pub(super) struct Forwards {
     pub(super) backlog: Backlog,
     /// Number of the last `Forward` message in this incarnation.
     counter: u64,
-    /// Sent commands that have no index yet, by the number of their message.
+    /// Commands that were sent and have no index yet, keyed by the number of their message.
     sent: BTreeMap<u64, SentForward>,
-    /// Commands with an index, by that index.
+    /// Commands whose index the leader has reported, keyed by that index.
     proposed: BTreeMap<Index, ProposedForward>,
     /// Number of waiting clients in `sent` and `proposed`.
     waiting: usize,
     /// Everything up to here has been executed.
     applied: Index,
-    /// The change of the configuration that waits for the leader's answer. There is one at a time.
+    /// The configuration change that is waiting for the leader's answer. Only one is forwarded at a time.
     pub(super) change: Option<SentChange>,
 }
 
@@ -115,8 +115,8 @@ impl Forwards {
         }
     }
 
-    /// Removes the clients of sent commands for which `should_remove` holds, and returns them. The predicate also gets
-    /// the start of the current wait, and the index if there is one.
+    /// Removes and returns the waiters of sent commands for which `should_remove` is true. The predicate also receives
+    /// the time at which the current wait began, and the command's index if it has one.
     fn remove(&mut self, should_remove: impl Fn(&Waiter, Time, Option<Index>) -> bool) -> Vec<Waiter> {
         let mut removed = Vec::new();
         for SentForward { at, waiters, .. } in self.sent.values_mut() {
@@ -184,7 +184,7 @@ impl Replica {
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let is_voter = self.is_running() && self.links.votes();
         let leader = self.following.filter(|leader| *leader != self.me && is_voter);
-        // After a pre-vote that a client suggested, the leader may well be alive.
+        // A client may have suggested the pre-vote, so a pre-candidate's leader may still be alive.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
         leader.filter(|leader| self.links.is_verified(*leader))
     }
@@ -195,7 +195,7 @@ impl Replica {
         if !forwards || self.forwards_to().is_none() {
             return Some(request);
         }
-        // This replica answers when it has executed the command itself, so its own lag counts like a queue.
+        // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         let lag = self.forwards.proposed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
         let is_loaded = self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
         let can_move = request.waiter.connection().is_some_and(|connection| !connection.is_local());
@@ -270,7 +270,8 @@ impl Replica {
         while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
             let (number, sent) = first.remove_entry();
             forwards.acknowledge(now, number, sent.is_urgent);
-            // The leader does not answer. Queued commands would each wait as long again, one send window after another.
+            // The leader is not answering. Refuse the queued commands too; otherwise each send window of them would
+            // wait for the same timeout in turn.
             forwards.backlog.refuse_all(turn, leader);
         }
     }
@@ -308,8 +309,8 @@ impl Replica {
                     .extend(waiters.iter().map(|(position, waiter)| (at as usize + position, *waiter)));
             }
         }
-        // The commands were refused, or proposed at an index that has another batch, or executed here before its index
-        // was known. In the last case the reply is no longer here, but the session remembers it.
+        // The commands were refused, or were proposed at an index that has another batch, or were executed here before
+        // their index was known. In the last case this replica no longer has the reply, but the session remembers it.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
             _ => Refusal::Deposed { leader },
@@ -345,7 +346,8 @@ impl Replica {
 
     // ---- The leader.
 
-    /// Submits the commands that a follower forwards, unless this node does not lead their view or has seen them.
+    /// Submits the commands that a follower has forwarded. They are refused if this node does not lead the view they
+    /// name, or if the message is a duplicate.
     pub(super) fn forward_received(
         &mut self,
         turn: &mut Turn,
@@ -378,8 +380,8 @@ impl Replica {
     }
 }
 
-/// Reports index and position to the followers that forwarded commands of a batch. `waiters` has one entry for each
-/// command from position `at` on.
+/// Tells each follower that forwarded commands of this batch their index and position. `waiters` has one entry for each
+/// command, starting at position `at`.
 #[inline]
 pub(super) fn report_positions<'a>(
     turn: &mut Turn,

@@ -47,7 +47,7 @@ const DOUBLINGS_MAX: u32 = 4;
 #[derive(Clone, Debug, Default)]
 pub(super) struct PeerLatency {
     members: BTreeMap<NodeId, PeerStats>,
-    /// Recent latency of batches, from the first message until chosen.
+    /// Recent latency of batches, from when a batch is first sent until it is chosen.
     batch_latency: Option<Span>,
 }
 
@@ -63,7 +63,7 @@ struct PeerStats {
 #[derive(Clone, Copy, Debug)]
 struct Suspicion {
     until: Time,
-    /// How often the suspicion was renewed soon after its end.
+    /// How many times in a row the member was suspected again soon after a suspicion ended.
     doublings: u32,
 }
 
@@ -88,7 +88,8 @@ impl PeerLatency {
         }
     }
 
-    /// How many times slower than the fastest member `node` is, as a power of two; [`SUSPECTED`] for a suspected one.
+    /// The base-2 logarithm of how many times slower `node` is than the fastest member; [`SUSPECTED`] if it is
+    /// suspected.
     pub(super) fn lag(&self, node: NodeId, now: Time, options: &Options) -> u32 {
         let Some(member) = self.members.get(&node) else { return 0 };
         if member.suspicion.is_some_and(|suspicion| now < suspicion.until) {
@@ -153,7 +154,7 @@ mod tests {
         Time::ZERO + Span::millis(millis)
     }
 
-    /// Sends heartbeats every 200 ms, starting with number `first`. N1 answers after 20 ms, N2 after `other`.
+    /// Sends heartbeats every 200 ms, starting with number `first`. N1 answers after 20 ms, N2 after `other` ms.
     fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, other: u64) {
         for round in first..first + rounds {
             let others = [N1, N2].into_iter().collect();
@@ -190,7 +191,7 @@ mod tests {
         assert_eq!(lags(&latency, 660), [1, 1]);
         latency.heartbeat_acked(N1, 3, at(661));
         assert_eq!(lags(&latency, 750), [1, 2]);
-        // The answer to a later heartbeat ends the wait, but gives no round trip.
+        // The answer to a later heartbeat ends the wait, but does not measure a round trip.
         latency.heartbeat_acked(N2, 4, at(800));
         assert_eq!(lags(&latency, 2000), [1, 0]);
     }

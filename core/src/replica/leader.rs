@@ -1,13 +1,13 @@
 //! The state of a leader in its view, and the log time that it issues.
 //!
 //! # Log time
-//! Each client batch carries a timestamp, the log time: the log time that its leader found when the recovered range was
-//! applied, plus the leader's own monotonic time since then, in steps of at most [`STAMP_STEP_MAX`]. The leader does
-//! not start from a stamp that an earlier leader may have issued and lost, so no time is counted twice (H13). A leader
-//! that was suspended does not expire every session when it resumes, before clients could send a keep-alive. So log
-//! time may lag behind real time, and runs ahead of it only by the rate error of the clocks. A stamp also names its
-//! view and the index from which its time was counted, because the batch may be committed behind batches of another
-//! leader ([`StampFilter`](crate::service::session::StampFilter)).
+//! Each client batch carries a timestamp, the log time. A leader starts from the log time that it finds once the
+//! recovered range is applied, and adds its own monotonic time since then, in steps of at most [`STAMP_STEP_MAX`]. It
+//! does not start from a stamp that an earlier leader may have issued and lost, so no time is counted twice (H13).
+//! Because the steps are bounded, a leader that resumes after a suspension does not expire every session before clients
+//! can send a keep-alive. So log time may lag behind real time, and runs ahead of it only by the rate error of the
+//! clocks. A stamp also names its view and the index from which its time was counted, because the batch may be
+//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 
 use super::{
     Role, adaptive_thrifty::AdaptiveThrifty, choice::Decision, latency::PeerLatency, lease::LeaderLease,
@@ -22,7 +22,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 /// The longest step that log time takes between two stamps.
 pub const STAMP_STEP_MAX: Span = Span::secs(1);
-/// The shortest time between two ticks.
+/// The shortest time between two ticks (empty batches that advance log time).
 const TICK_MIN: Span = Span::millis(1);
 
 impl Role {
@@ -46,7 +46,7 @@ pub(super) struct Leader {
     /// Whether the recovered range is committed and applied, so that new requests may be proposed.
     pub(super) opened: bool,
     pub(super) window: Window,
-    /// When it became the leader.
+    /// When this node became the leader.
     pub(super) since: Time,
     /// Number of the last heartbeat sent.
     pub(super) round: u64,
@@ -61,15 +61,17 @@ pub(super) struct Leader {
     pub(super) adaptive_thrifty: AdaptiveThrifty,
     /// Number of proposals meant for a delegate. It selects the next delegate in rotation.
     pub(super) delegated: u64,
-    /// The rest of the recovered range, still to be proposed or kept.
+    /// The rest of the recovered range. Each of these batches is still to be proposed, or kept if it is already
+    /// committed.
     pub(super) plan: VecDeque<(Index, Decision)>,
-    /// Up to here an earlier leader may have made proposals that no answer reported. These indexes are filled with
-    /// no-ops first.
+    /// Up to this index an earlier leader may have made proposals that no promise reported. These indexes are filled
+    /// with no-ops first.
     pub(super) gap_until: Index,
     pub(super) lease: LeaderLease,
     /// Some replica needs everything up to here committed to complete the repair of its log.
     pub(super) fill_until: Index,
-    /// Set while this leader's disk stalls and the others cannot commit without it: it takes no commands.
+    /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
+    /// commands.
     pub(super) stalls: bool,
     /// The batch that starts a restored cluster, to be proposed before the window opens.
     pub(super) start: Option<Batch>,
@@ -77,11 +79,11 @@ pub(super) struct Leader {
     pub(super) change: Option<Batch>,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
     pub(super) successor: Option<NodeId>,
-    /// The last log time issued, and when.
+    /// The last log time issued, and the local time at which it was issued.
     pub(super) stamped: (Time, Time),
     /// The commit index when this leader began to issue log time.
     pub(super) counts_since: Index,
-    /// The commit index in the past: two samples, taken at least an election timeout apart.
+    /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
 }
 
@@ -127,7 +129,7 @@ impl Leader {
         }
     }
 
-    /// Remembers the commit index, unless the last sample is more recent than `least`.
+    /// Samples the commit index, unless less than `least` has passed since the last sample.
     pub(super) fn sample(&mut self, commit_index: Index, now: Time, least: Span) {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= least) {
@@ -148,7 +150,7 @@ impl Leader {
         self.samples[0].is_some()
     }
 
-    /// The commit index of at least an election timeout ago.
+    /// The commit index as it was at least an election timeout ago.
     pub(super) fn earlier_commit_index(&self) -> Option<Index> {
         self.samples[0].map(|(committed, _)| committed)
     }
@@ -162,9 +164,9 @@ impl Leader {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
-    /// Whether a committed batch proves that a later view exists: it is not the one that this leader proposes at
-    /// `index`. An equal batch may also have been chosen by a later view, but then nothing that this leader says about
-    /// it is wrong.
+    /// Whether a committed batch proves that a later view exists, because it differs from this leader's proposal at
+    /// `index`. An equal batch may also have been chosen by a later view, but then everything that this leader says
+    /// about it is still true.
     pub(super) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
         let planned = || self.plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
         match self.window.digest(index).or_else(|| planned().map(Batch::digest)) {

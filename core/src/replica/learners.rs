@@ -1,5 +1,5 @@
-//! Learners: disks of the cluster without a vote (`Standing`). A learner is either a new disk that waits for a vote, or
-//! a removed disk.
+//! Learners: disks of the cluster without a vote (`Standing`). A learner is either a new disk that is waiting to become
+//! a voter, or a removed disk.
 //!
 //! Both ends of a link to a learner periodically send their [`PeerStatus`]. So a learner learns the latest epoch and
 //! commit index from any member, even if it does not know the leader's address yet, and the leader knows which learners
@@ -11,9 +11,9 @@
 //! holds everything before it. Until then, the removed disks might be the only ones that can finish the old epoch.
 //! Every leader proposes that entry, even without clients.
 //!
-//! A disk that is about to stop must not get a vote again, because that vote would be missing. So a leader gives a vote
-//! only to a disk that has reported, in the leader's epoch, that it waits for one. A removed disk never reports that:
-//! its identity records the removal together with the epoch.
+//! A disk that is about to stop must not become a voter again, because the cluster would then lack that voter. So a
+//! leader promotes a disk only if the disk has reported, in the leader's epoch, that it is waiting to become a voter. A
+//! removed disk never reports that: its identity records the removal together with the epoch.
 //!
 //! # Why lost, late and repeated reports do no harm
 //! An epoch and a commit index stay true for ever. A report names its disk, so it is not mistaken for a report of
@@ -31,8 +31,8 @@ use crate::{
 };
 use alloc::{boxed::Box, collections::BTreeMap};
 
-/// A learner counts as lagging for this many election timeouts after its last request for old entries, so that it stays
-/// up to date until it gets its vote.
+/// A learner counts as lagging for this many election timeouts after its last request for old entries. The leader keeps
+/// throttling its proposals meanwhile, so that the learner stays up to date until it becomes a voter.
 const LAG_MEMORY: u64 = 8;
 
 impl Replica {
@@ -61,7 +61,7 @@ impl Replica {
             self.commits.note_commit_index(status.commit_index);
             self.fetch_if_missing(turn, from);
         }
-        // A learner may fetch from another member, so that the leader sees none of its requests.
+        // A learner may fetch from another member. The leader then sees none of its requests, only its status.
         let advances = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind = matches!(&self.role, Role::Leader(it) if it.committed_before(status.commit_index.next()));
         if status.wants_vote && advances && is_behind {
@@ -77,8 +77,8 @@ impl Replica {
         self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
     }
 
-    /// Stops a removed member an election timeout after the new voters can do without it. Meanwhile it refers its
-    /// clients to the leader, and answers the client that has asked for the removal.
+    /// Stops a removed member one election timeout after the new voters no longer need it. Meanwhile it refers its
+    /// clients to the leader, and answers the client that asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
         if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);
@@ -124,8 +124,8 @@ impl Replica {
         }
     }
 
-    /// The time since the disk that votes for `id` was last in contact, judged by its acknowledgements, or else by its
-    /// link.
+    /// The time since the last contact with the disk that votes for `id`. It is taken from that disk's
+    /// acknowledgements, or from the state of its link if there are none.
     fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let acknowledged = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let linked = || if self.reachable().contains(id) { Some(now) } else { self.links.left(id) };

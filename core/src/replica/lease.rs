@@ -68,7 +68,8 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// Maximum number of heartbeat rounds whose acknowledgement is awaited. Rounds beyond that give no lease.
+/// Maximum number of heartbeat rounds that are tracked until they are acknowledged. Further rounds do not renew the
+/// lease.
 const ROUNDS_MAX: usize = 64;
 
 /// The lease that this member has granted.
@@ -77,7 +78,7 @@ pub(super) struct Grants {
     /// When this incarnation started. The grants of earlier incarnations are unknown. `None` once the member has
     /// entered a new epoch, in which no earlier incarnation has granted anything.
     opened: Option<Time>,
-    /// The leader of the last heartbeat received, and when.
+    /// The sender of the last heartbeat received, and when it arrived.
     last: Option<(NodeId, Time)>,
 }
 
@@ -96,7 +97,7 @@ impl Grants {
         self.last = self.last.filter(|(granted, _)| *granted != leader);
     }
 
-    /// A heartbeat of `leader` is about to be acknowledged.
+    /// Grants a lease to `leader`, whose heartbeat is about to be acknowledged.
     pub(super) fn give(&mut self, leader: NodeId, now: Time) {
         self.last = Some((leader, now));
     }
@@ -129,7 +130,7 @@ impl LeaderLease {
 }
 
 impl Replica {
-    /// The time until which this node promises no view of `candidate`, because another leader may hold a lease.
+    /// The time before which this node must not promise a view of `candidate`, because another leader may hold a lease.
     pub(super) fn bound_until(&self, candidate: NodeId) -> Time {
         let Some(lease) = self.configuration.lease() else { return Time::ZERO };
         let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, at)| at);

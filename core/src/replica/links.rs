@@ -83,18 +83,18 @@ pub(super) struct Links {
 struct Peer {
     /// The disk that votes under this id.
     voter: Option<DiskNonce>,
-    /// The disk that sent a valid `Hello` on the link last.
+    /// The disk that most recently sent a valid `Hello` on the link.
     linked: Option<DiskNonce>,
     /// The latest incarnation seen of each disk.
     seen: BTreeMap<DiskNonce, Incarnation>,
-    /// When it last fetched old entries, or connected.
+    /// When the peer last connected or fetched old entries.
     lagged: Time,
-    /// When a link to the disk that votes ended.
+    /// When the link to the voting disk last ended.
     left: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
-    /// How the peer was started, if it has reported that. Kept when the member goes down, because operators need it
-    /// then.
+    /// The settings that the peer was started with, if it has reported them. They are kept when the member goes down,
+    /// because that is when operators need them.
     launch: Option<Box<Launch>>,
     /// The latest report of the disk on the link, and when it arrived.
     status: Option<(Box<PeerStatus>, Time)>,
@@ -113,7 +113,7 @@ static UNKNOWN: Peer = Peer {
 };
 
 impl Links {
-    /// The links of a disk that votes in the epoch of `epoch_config`, or waits to get a vote.
+    /// The initial link state of a disk that is a voter or a learner in the epoch of `epoch_config`.
     pub(super) fn new(config: &NodeConfig, identity: &Identity, epoch_config: &EpochConfiguration) -> Self {
         let members = epoch_config.configuration.quorums().members();
         let mut links = Self {
@@ -239,7 +239,7 @@ impl Links {
         self.votes = self.voter(self.me) == Some(self.nonce);
     }
 
-    /// Counts the other end of the link among the voters, the learners, or neither.
+    /// Classifies the disk at the other end of the link as a voter, a learner, or neither.
     fn classify(&mut self, id: NodeId) {
         let Peer { voter, linked, .. } = self.peer(id);
         let (is_known, votes) = (linked.is_some(), linked == voter);
@@ -271,8 +271,8 @@ impl Links {
         is_new
     }
 
-    /// `peer` sent a message that the disk known for its link cannot have sent: a delayed `Hello` was mistaken for a
-    /// current one. The link is unverified until the peer answers another `Hello`.
+    /// Marks the link unverified until the peer answers another `Hello`. Called when `peer` sends a message that the
+    /// disk known for this link cannot have sent, which shows that a delayed `Hello` was mistaken for a current one.
     pub(super) fn unverify(&mut self, peer: NodeId) {
         self.peer_mut(peer).linked = None;
         self.classify(peer);
@@ -334,15 +334,15 @@ impl Links {
         self.peer(id).level.is_some_and(|supported| supported < level)
     }
 
-    /// How the other members were started, for those that have sent it.
+    /// The start-up settings of the other members that have reported theirs.
     pub(super) fn launches(&self) -> impl Iterator<Item = (NodeId, &Launch)> {
         self.members.iter().filter_map(|id| Some((id, self.peer(id).launch.as_deref()?)))
     }
 
     /// The reason to refuse `hello`, if there is one.
     ///
-    /// The last argument holds the level of the cluster, the present epoch, and the time since which the disk that
-    /// votes for the member must have been gone for another one to replace it.
+    /// The last argument holds the level of the cluster, the current epoch, and a cut-off time: another disk may take
+    /// over a member's link only if the voting disk has been disconnected since then.
     fn link_refusal(
         &self,
         from: NodeId,
@@ -474,8 +474,8 @@ impl Replica {
         }
     }
 
-    /// Stores how a peer was started. The protocol does not depend on it, so a lost message only means that operators
-    /// miss some advice.
+    /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
+    /// operators miss some advice.
     pub(super) fn launched(&mut self, turn: &mut Turn, from: NodeId, launch: Box<Launch>) {
         if !launch.is_printable() {
             return turn.ignore(Ignored::OutOfRange);
@@ -543,7 +543,7 @@ impl Replica {
         // setting.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
-            // If this disk knows the bootstrap by now, the refusal answers a `Hello` that was sent before it knew.
+            // If this disk has learned the bootstrap meanwhile, the refusal is outdated: it answers an earlier `Hello`.
             LinkRefusal::Disk => !self.links.bootstrapped,
             // The sender may not have heard yet that this disk has replaced the other one.
             LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),

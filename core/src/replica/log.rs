@@ -22,14 +22,14 @@ use crate::{
 use alloc::{boxed::Box, collections::VecDeque};
 use core::mem;
 
-/// How far beyond its last entry a replica stores anything. A replica that is further behind fetches first.
+/// How many indexes beyond its last entry a replica may store a batch. A replica that is further behind fetches first.
 pub const GAP_MAX: u64 = 1 << 16;
 
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. It is the number of
-/// records in the largest segment. A directory that lost more is of no use to its cluster.
+/// records in the largest segment. A data directory that has lost more records is of no use to its cluster.
 const LOST_MAX: u64 = 1 << 24;
 
-/// Two consecutive indexes in a journal that are further apart than any replica writes them.
+/// Two neighbouring indexes in a journal that are further apart than any replica could have written them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogGap(pub Index, pub Index);
 
@@ -63,10 +63,9 @@ pub struct LogEntry {
     pub accepted: Option<(View, Batch)>,
     /// Whether the batch in `accepted` is known to be committed.
     pub committed: bool,
-    /// A newer record that was lost: only its header survived.
+    /// A newer record of this index, of which only the header survived.
     pub unknown: Option<Box<Unknown>>,
-    /// Whether this entry is known to be complete although the log is incomplete: no newer record of this index was
-    /// lost.
+    /// Whether it is known that no newer record of this index was lost, even if the log as a whole is incomplete.
     pub certain: bool,
 }
 
@@ -83,8 +82,8 @@ pub struct Acceptance {
     pub recorded: bool,
     /// Whether it restored a lost batch.
     pub repaired: bool,
-    /// Whether the batch is thereby known to be committed: this replica knew the batch to be committed before it lost
-    /// the body.
+    /// Whether the acceptance made the entry committed. That happens if this replica knew the batch to be committed,
+    /// and then lost its body.
     pub committed: bool,
 }
 
@@ -93,13 +92,13 @@ pub struct Acceptance {
 pub struct Log {
     /// The index of the first entry: one above the base.
     first: Index,
-    /// The digests of the last batches that were compacted away, at most a window of them. A candidate that still lacks
-    /// them compares them with what it has accepted at those indexes. See [`choice`](super::choice).
+    /// The digests of the most recently compacted batches, at most a window of them. A candidate that has not committed
+    /// those indexes compares the digests with what it accepted there. See [`choice`](super::choice).
     compacted: VecDeque<Digest>,
     entries: VecDeque<LogEntry>,
     commit_index: Index,
-    /// The configurations that the log determines up to the commit index. Not known while the state up to the base is
-    /// lost.
+    /// The configurations that the log determines up to the commit index. They are unknown while the snapshot of the
+    /// state up to the base is lost.
     history: ConfigurationHistory,
     unknown: u64,
     /// Bytes of all batches held now, and of all batches ever added.
@@ -175,8 +174,8 @@ impl Log {
         self.advance_commit_index();
     }
 
-    /// Restores the configurations that were lost with the state, from a snapshot at `index`. That must not be
-    /// below the base, nor above the commit index.
+    /// Restores the configurations that were lost with the state, from a snapshot at `index`. `index` must be neither
+    /// below the base nor above the commit index.
     pub fn restore_history(&mut self, index: Index, mut history: ConfigurationHistory) {
         for at in (index.next().0..=self.commit_index.0).map(Index) {
             history.observe(at, self.held(at));
@@ -280,8 +279,8 @@ impl Log {
         Ok(Acceptance { recorded: true, repaired, committed })
     }
 
-    /// Marks the batch accepted at `index` committed. Returns `None` if it already was, else the batch and whether the
-    /// entry was `certain`.
+    /// Marks the batch accepted at `index` as committed. Returns `None` if it was already committed. Otherwise returns
+    /// the batch, and whether the entry was `certain`.
     pub fn commit(&mut self, index: Index) -> Option<(&Batch, bool)> {
         let at = self.position(index).expect("the log begins above its base");
         let entry = self.entries.get_mut(at).expect("only a batch at hand can be marked committed");
@@ -322,7 +321,7 @@ impl Log {
         Ok((true, !held))
     }
 
-    /// The first index of which a promise can report anything.
+    /// The first index about which a promise can report anything.
     pub fn first_reported(&self) -> Index {
         self.first.minus(self.compacted.len() as u64)
     }
@@ -357,7 +356,7 @@ impl Log {
         })
     }
 
-    /// Marks every entry complete, because the repair of the log is finished.
+    /// Marks every entry as `certain`, because the repair of the log is finished.
     pub fn make_certain(&mut self) {
         for entry in &mut self.entries {
             entry.certain = true;

@@ -122,8 +122,8 @@ pub struct Replica {
     configuration: Configuration,
     epochs: Epochs,
     options: Options,
-    /// The highest view promised. It binds from the moment it is raised, and is durable once the journal covers
-    /// `promise_ticket`.
+    /// The highest view promised. The promise holds as soon as this field is raised, and is durable once the journal
+    /// has synced up to `promise_ticket`.
     promised: View,
     promise_ticket: Ticket,
     /// The highest round seen in any message. A pre-vote asks for the next round.
@@ -144,28 +144,29 @@ pub struct Replica {
     snapshots: Snapshots,
     checkpoints: Checkpoints,
     grants: Grants,
-    /// The leader of the promised view, once it has been heard.
+    /// The leader of the promised view, once a message from it has arrived.
     following: Option<NodeId>,
-    /// When that leader was last heard.
+    /// When this node last heard from that leader.
     contact: Time,
-    /// When the link to the leader broke, if it has not been heard since.
+    /// When the link to the leader broke, unless this node has heard from the leader since.
     disconnected_at: Option<Time>,
     /// Bulk data from that leader counts as contact until this time.
     trusted_until: Time,
     transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
-    /// Omitted batches that candidacies have fetched since a leader was last heard.
+    /// Batches that promises named only by digest, and that this node has fetched as a candidate since it last heard
+    /// from a leader.
     fetched: BTreeMap<Index, Batch>,
-    /// Number of this node's candidacies that timed out since a leader was last heard.
+    /// Number of this node's candidacies that have timed out since it last heard from a leader.
     timeouts: u32,
-    /// Whether this node has skipped an election since a leader was last heard, in favour of members that lag less.
+    /// Whether this node has skipped an election in favour of members that lag less, since it last heard from a leader.
     has_deferred: bool,
     progress: LeaderProgress,
     timers: Timers,
     /// When the election timer was last reset.
     election_reset_at: Time,
-    /// When this leader last moved to a higher view by itself.
+    /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed: Option<Time>,
     /// The commit index most recently handed to the journal.
     recorded_commit_index: Index,
@@ -342,7 +343,7 @@ impl Replica {
     }
 
     fn reason_to_ignore(&self, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
-        // Members send each other how they were started even before the cluster is bootstrapped.
+        // Members exchange their start-up settings even before the cluster is bootstrapped.
         if !self.is_running() && !matches!(message, PeerMessage::Launched(_)) {
             Some(Ignored::NotRunning)
         } else if !self.links.is_known(from) {
@@ -456,7 +457,7 @@ impl Replica {
         self.links.verified().with(self.me)
     }
 
-    /// How the members were started, as far as this node knows.
+    /// The start-up settings of the members, as far as this node knows them.
     pub fn launches(&self) -> BTreeMap<NodeId, Launch> {
         let own = self.options.launch.iter().map(|launch| (self.me, &**launch));
         own.chain(self.links.launches()).map(|(id, launch)| (id, launch.clone())).collect()
@@ -513,7 +514,7 @@ impl Replica {
         }
     }
 
-    /// Whether no message and no acceptance waits for the disk.
+    /// Whether no message or acceptance is waiting for the disk.
     pub fn is_settled(&self) -> bool {
         self.withheld.is_empty()
     }
@@ -549,8 +550,8 @@ impl Replica {
 
     // ---- Role changes. Only these functions assign `role`.
 
-    /// Promises `view` if it is higher than the promise so far. `leader` is set if the message came from that view's
-    /// leader, which is then followed.
+    /// Promises `view` if it is higher than the current promise. `leader` is set if the message came from that view's
+    /// leader; this replica then follows that leader.
     fn adopt(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
         assert!(view >= self.promised, "promises never go back");
         let is_higher = view > self.promised;
@@ -596,7 +597,7 @@ impl Replica {
         if self.following == Some(self.me) {
             self.following = None;
         }
-        // A follower or pre-candidate keeps its forwarded commands pending: its silent leader may be heard again.
+        // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
         if was_active {
             self.refuse_waiting(turn);
         }
@@ -659,7 +660,7 @@ fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
 }
 
-/// A random span below `most`. Uses only integers, so that every machine computes the same value.
+/// A random span shorter than `most`. Uses only integers, so that every machine computes the same value.
 fn jitter(rng: &mut ChaCha8Rng, most: Span) -> Span {
     Span(((u128::from(rng.next_u64()) * u128::from(most.0)) >> 64) as u64)
 }

@@ -35,7 +35,7 @@ type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Omitted {
     wanted: Wanted,
-    /// The member that was asked last, and when; `None` once it has answered.
+    /// The member that was asked last, and when it was asked; `None` once it has answered.
     pending: Option<(NodeId, Time)>,
 }
 
@@ -52,7 +52,7 @@ impl Candidate {
 impl Replica {
     // ---- The candidate.
 
-    /// Fetches the batches that are decided and not here.
+    /// Fetches the decided batches that this candidate lacks.
     pub(super) fn fetch_omitted(&mut self, turn: &mut Turn, wanted: Wanted) {
         let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else { return };
         omitted.wanted = wanted;

@@ -55,7 +55,7 @@ impl<Q> PendingReads<Q> {
         self.arrived.len() + in_flight + self.draining.iter().map(|draining| draining.reads.len()).sum::<usize>()
     }
 
-    /// Adds a read. It shares the next request.
+    /// Adds a read. The next request to peers will cover it.
     pub(super) fn push(&mut self, read: Read) {
         self.arrived.push(read);
     }
@@ -87,7 +87,7 @@ impl<Q> PendingReads<Q> {
         self.in_flight.as_mut()
     }
 
-    /// The current request is answered: its reads must see everything up to `index`.
+    /// Records the answer to the current request: its reads must see everything up to `index`.
     pub(super) fn answer(&mut self, index: Index) {
         let InFlight { since, reads, .. } = self.in_flight.take().expect("only a question is answered");
         self.draining.push_back(Draining { index, since, reads });
@@ -133,7 +133,7 @@ impl<Q> PendingReads<Q> {
         taken
     }
 
-    /// The reads of one answered request whose index is applied.
+    /// Removes and returns the reads of one answered request whose index has been applied.
     pub(super) fn take_drained(&mut self, applied: Index) -> Option<Vec<Read>> {
         // Called after every step, and usually there is nothing to do.
         if self.draining.is_empty() {

@@ -1,16 +1,16 @@
 //! Proposing: the leader gives each batch the next index.
 //!
-//! It does so exactly once per (view, index), and only within the window: everything one window below that index must
-//! be committed.
+//! The leader proposes exactly once per (view, index), and only within the window: everything at least one window below
+//! that index must be committed.
 //!
 //! # Index exclusivity
 //! With this setting no index ever carries two different client batches. Above the recovered range an earlier leader
 //! may have proposed up to a window of batches that no phase 1 quorum has seen. So a new leader first proposes a window
 //! of no-ops there, as ordinary proposals that obey the window (H9).
 //!
-//! That is enough only if the earlier leader has advanced its window only by commits of its own view, because the phase
-//! 1 quorum has seen those commits. So a leader that learns of a commit above its recovered range by a fetch steps
-//! down: a later view may have committed that entry, even if it is the same no-op.
+//! That is enough only if the earlier leader advanced its window solely on commits of its own view, because those are
+//! the commits that the phase 1 quorum has seen. So a leader steps down if a fetch shows it a commit above its
+//! recovered range: a later view may have committed that entry, even if it is the same no-op.
 
 use super::{
     Replica, Role,
@@ -115,8 +115,8 @@ impl Replica {
         self.requests.ready_at(&self.options, now, leader.is_gathering(self.me))
     }
 
-    /// When the next proposal becomes ready, if it waits only for a timer. While the window is full, no timer makes a
-    /// proposal possible, only an acceptance does.
+    /// When the next proposal becomes ready, if it is only waiting for a timer. While the window is full, proposals
+    /// wait for an acceptance instead.
     pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.opened || !self.has_room() {

@@ -46,7 +46,7 @@ pub(super) type QuorumReads = PendingReads<Round>;
 pub(super) struct Round {
     /// Members that have answered.
     answered: NodeSet,
-    /// The highest index that any of them reported.
+    /// The highest index that any of those members reported.
     high: Index,
 }
 
@@ -118,8 +118,8 @@ impl Replica {
         round.answered.insert(from);
         round.high = round.high.max(reach.high);
         self.highest_round = self.highest_round.max(reach.view.round);
-        // A leader learns about commits of other views only in the `commit` module, because they may concern indexes of
-        // its own proposals.
+        // A leader must learn about commits of other views only through the `commit` module, because they may be at
+        // indexes where it has proposals of its own.
         if !matches!(self.role, Role::Leader(_)) {
             self.commits.note_chosen(reach.commit_index);
             self.fetch_if_missing(turn, from);

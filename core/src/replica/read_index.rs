@@ -49,7 +49,7 @@ use alloc::{collections::BTreeMap, vec::Vec};
 /// Read index requests: the ones that this replica sends as a follower, and the ones that it receives as the leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadIndexRequests {
-    /// This replica's reads, and the leader that is asked about them.
+    /// This replica's pending reads. The request state is the leader that was asked.
     reads: PendingReads<NodeId>,
     /// At a leader: the newest request of each follower.
     follower_requests: BTreeMap<NodeId, FollowerRequest>,
@@ -58,12 +58,13 @@ pub(super) struct ReadIndexRequests {
 #[derive(Clone, Copy, Debug)]
 struct FollowerRequest {
     nonce: (Incarnation, u64),
-    /// The heartbeat round that is to confirm the request, and the index noted; `None` until that round starts.
+    /// The heartbeat round that will confirm the request, and the read index noted for it; `None` until that round
+    /// starts.
     noted: Option<(u64, Index)>,
 }
 
 impl ReadIndexRequests {
-    /// The reads of one answered request whose index is applied.
+    /// Removes and returns the reads of one answered request whose index has been applied.
     pub(super) fn take_drained(&mut self, applied: Index) -> Option<Vec<Read>> {
         self.reads.take_drained(applied)
     }
@@ -106,7 +107,7 @@ impl ReadIndexRequests {
         self.follower_requests.values_mut().for_each(|request| request.noted = None);
     }
 
-    /// Whether requests wait for a heartbeat round, and none of them belongs to a round in progress.
+    /// Whether requests are waiting for a heartbeat round, and none of them belongs to a round in progress.
     pub(super) fn want_round(&self) -> bool {
         !self.follower_requests.is_empty() && self.follower_requests.values().all(|request| request.noted.is_none())
     }
@@ -136,7 +137,7 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index) 
 impl Replica {
     // ---- The follower.
 
-    /// Accepts a leader read on a follower. Returns the read if this replica does not serve such reads.
+    /// Accepts a leader read on a follower. Hands the read back if this replica does not serve such reads.
     pub(super) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
         if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
             return Some(read);
@@ -191,8 +192,8 @@ impl Replica {
         }
     }
 
-    /// Reads sent to other members before this time have timed out. Between two epochs all reads time out, because no
-    /// request is sent, and a slow disk may take long to enter the next epoch.
+    /// The cut-off for timeouts: reads whose request was sent before this time have timed out. Between two epochs all
+    /// reads time out, because no request is sent then, and a slow disk may take long to enter the next epoch.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
         if self.participates() { now - self.options.election_timeout } else { Time::NEVER }
     }

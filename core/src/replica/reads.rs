@@ -21,7 +21,7 @@
 //! quorum can form without one of the members that still hold everything in memory.
 //!
 //! A slow disk is not a stalled disk, so the timeout grows with the size of a write. Before that timeout, the leader
-//! steps down only if the others are an election timeout ahead of its disk.
+//! steps down only if the other members' disks are an election timeout ahead of its own.
 
 use super::{
     Replica, Role,
@@ -58,7 +58,7 @@ pub struct Read {
 pub(super) struct Reads {
     /// Reads that wait for the next heartbeat round.
     fresh: Vec<Read>,
-    /// When the first of them arrived.
+    /// When the first of those reads arrived.
     since: Time,
     /// Reads whose round is in progress.
     sent: VecDeque<ReadRound>,
@@ -95,8 +95,8 @@ impl Reads {
         self.fresh.extend(sent.chain(confirmed));
     }
 
-    /// Refuses every read, because this node no longer leads. Confirmed reads need no leader any more, but the index
-    /// they wait for may never be committed.
+    /// Refuses every read, because this node no longer leads. That includes confirmed reads: they no longer need a
+    /// leader, but the index they wait for may never be committed.
     pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.confirm_again();
         for read in self.fresh.drain(..) {
@@ -147,8 +147,8 @@ impl Replica {
         }
     }
 
-    /// Whether `waiting` reads leave no room for another one. The limit is lower for longer queries, because it also
-    /// bounds memory: 160 MiB at most with the default `reads_max`.
+    /// Whether the queue is too full for `read` when `waiting` reads are in it. The limit is lower for longer queries,
+    /// because it also bounds memory: 160 MiB at most with the default `reads_max`.
     pub(super) fn is_read_queue_full(&self, read: &Read, waiting: usize) -> bool {
         waiting >= (self.options.reads_max / (1 + read.payload.len() / 256)).max(1)
     }
@@ -329,13 +329,13 @@ impl Replica {
         self.configuration.quorums().has_phase2_quorum(acked.with(self.me))
     }
 
-    /// Called when the disk stops taking writes, or takes them again, so that a leader reacts at once.
+    /// Called when the disk stops or resumes accepting writes, so that a leader reacts at once.
     pub fn disk_changed(&mut self, turn: &mut Turn) {
         self.heartbeat_due(turn);
     }
 
-    /// Whether the disk is stalled. That is so if it takes no writes, if a write is an election timeout overdue given
-    /// its size, or if the log is full and the disk has had no room for a snapshot for an election timeout.
+    /// Whether the disk is stalled: it accepts no writes, or a write is an election timeout later than its size
+    /// explains, or the log is full and the disk has had no room for a snapshot for an election timeout.
     pub fn disk_stalls(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
@@ -350,8 +350,8 @@ impl Replica {
     /// A partial commit proves nothing, because members group their records differently.
     fn disk_lags(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        // A proposal that was taken from its delegate is accepted again, and that acceptance waits for the disk
-        // although the proposal is durable.
+        // A proposal that was reassigned from its delegate is accepted a second time. That acceptance waits for the
+        // disk although the proposal is already durable.
         let is_unsynced = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
             && leader

@@ -1,11 +1,11 @@
 //! Phase 2: storing a batch at a phase 2 quorum (`Accept`, `Accepted`).
 //!
-//! A replica accepts a batch only if its view is not below the replica's promise. Promise and entry are durable before
-//! `Accepted` leaves. Acceptances are counted by distinct member for one (view, index, digest): an acceptance of
+//! A replica accepts a batch only if the batch's view is not below the replica's promise. Promise and entry are durable
+//! before `Accepted` is sent. Each member's acceptance counts once for one (view, index, digest): an acceptance of
 //! another view, index or batch is a vote for something else. The batch is retransmitted to members that have not
-//! answered. A repeated `Accept` is answered again and not stored again. The leader sends before its own disk has
-//! synced. Its own acceptance counts only once durable, like every other; if the leader crashes before that, its view
-//! is never led again.
+//! answered. A repeated `Accept` is answered again but not stored again. The leader sends before its own disk has
+//! synced. Its own acceptance, like every other, counts only once it is durable; if the leader crashes before that, its
+//! view is never led again.
 //!
 //! # Large batches
 //! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
@@ -15,8 +15,9 @@
 //! again only if it was lost.
 //!
 //! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
-//! retransmission with each heartbeat, whose answer opens its send window again. So the leader's queue for it stays
-//! short, and it can vote soon if it is needed. It fetches the batches that were chosen without it.
+//! retransmission with each heartbeat. Its answer to that retransmission opens its send window again. So the leader's
+//! queue for this follower stays short, and the follower can vote soon if it is needed. It fetches the batches that
+//! were chosen without it.
 //!
 //! This file covers the leader that runs phase 2 itself. [`super::delegation`] covers delegates and the choice
 //! between them.
@@ -59,8 +60,8 @@ pub(super) struct Inflights {
     retransmitted: Time,
 }
 
-/// Whether a message last sent at `sent`, and repeated `resent` times, is due again. The first retransmission comes
-/// after `retry_timeout`.
+/// Whether it is time to retransmit a message that was last sent at `sent`, and has been repeated `resent` times. The
+/// first retransmission comes after `retry_timeout`.
 pub(super) fn is_late(now: Time, sent: Time, resent: u32, retry_timeout: Span, options: &Options) -> bool {
     let interval = retry_interval(options);
     let wait = interval.times(1 << resent.min(BACKOFF_MAX)).min(options.election_timeout.max(interval));
@@ -146,8 +147,8 @@ impl Replica {
         self.store(turn, view, index, batch, coordinator);
     }
 
-    /// Splits `acceptors` into two sets. The first has room for the batch, which now counts as in flight to those
-    /// members. The second has no room, but is due for a retransmission.
+    /// Returns two subsets of `acceptors`. Members of the first have room for the batch in their send window, and the
+    /// batch now counts as in flight to them. Members of the second have no room, but are due for a retransmission.
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, .. } = self.options;
@@ -160,7 +161,7 @@ impl Replica {
             });
             let is_full = window.in_flight() >= INFLIGHT_MIN && window.in_flight() >= window.capacity();
             let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
-            // A snapshot needs the link more than batches that cannot be executed yet.
+            // A follower that waits for a snapshot cannot execute batches yet, so leave the link to the snapshot.
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
             if !is_behind && !lacks_state {
                 window.send(now, index.0, batch.bytes().len() as u64);
@@ -259,7 +260,7 @@ impl Replica {
         turn.send(others.difference(slot.accepted), accept.repetition(slot.resent));
     }
 
-    /// Moves a proposal from the delegate `late` to another one.
+    /// Reassigns a proposal from the delegate `late` to another delegate, or to the leader itself.
     fn reassign(&mut self, turn: &mut Turn, index: Index, late: NodeId) {
         let commit_index = self.proposal_commit_index();
         let batch = self.log.held(index).clone();
@@ -317,7 +318,7 @@ impl Replica {
         self.learn_from_accept(turn, view, index, commit_index);
     }
 
-    /// Whether a proposal of `view` may be accepted now. `from` sent it.
+    /// Whether a proposal of `view`, sent by `from`, may be accepted now.
     #[inline]
     pub(super) fn admits(
         &mut self,
@@ -372,8 +373,8 @@ impl Replica {
         self.adopt(turn, view, Some(view.node));
     }
 
-    /// Joins `view`, which is not below the promise. Only a message of the leader itself counts as a liveness signal,
-    /// not one of its delegate.
+    /// Joins `view`, which is not below the promise. Only messages from the leader itself count as a liveness signal;
+    /// messages from its delegates do not.
     pub(super) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if from == view.node || view > self.promised {
             self.follow_leader(turn, view);

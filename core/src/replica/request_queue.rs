@@ -30,7 +30,7 @@ use crate::{
 };
 use alloc::collections::{VecDeque, vec_deque};
 
-/// The longest pause for a learner, in target delays of the send window.
+/// The longest pause for a lagging learner, as a multiple of the send window's target delay.
 const PAUSE_MAX: u64 = 8;
 
 /// Tells whether a write has already been executed.
@@ -46,12 +46,12 @@ pub(super) struct RequestQueue {
     waiting: VecDeque<ProposedBatch>,
     /// Recipients of the results for the commands of `waiting`, in the same order.
     waiters: VecDeque<Waiter>,
-    /// This leader's proposals up to these indexes are executed, and durable on its disk.
+    /// The highest indexes up to which this leader's proposals are executed, and durable on its disk, respectively.
     executed: Index,
     durable: Index,
     throttle: Throttle,
-    /// Whether urgent commands filled the last batch while an ordinary one was ready. That command goes first in the
-    /// next batch, to prevent starvation.
+    /// Whether urgent commands filled the last batch while an ordinary command was ready. If so, the ordinary command
+    /// goes first in the next batch, to prevent starvation.
     is_ordinary_next: bool,
     /// The adaptive batching delay.
     batch_delay: BatchDelay,
@@ -59,8 +59,8 @@ pub(super) struct RequestQueue {
 
 /// Throttles proposals for a lagging learner. Under overload the learner would stay behind for ever, because its link
 /// is no faster than the links that the load saturates. So the leader fills its send window, lets it drain, and pauses
-/// for twice as long as that took. That leaves room even if the learner shares its link with a follower. It needs no
-/// estimate of the rate, which a throttled sender cannot measure.
+/// for twice as long as that took. That leaves enough bandwidth even if the learner shares its link with a follower.
+/// This method needs no estimate of the link's rate, which a throttled sender cannot measure.
 #[derive(Clone, Copy, Debug)]
 enum Throttle {
     /// No ordinary command is proposed before this time.
@@ -143,7 +143,7 @@ impl RequestQueue {
         self.batch_delay.arrived(turn.now, self.in_flight());
     }
 
-    /// Lets a request take over an earlier attempt of the same write. Returns false if there is none.
+    /// Replaces an earlier attempt of the same write with this request. Returns false if there is no earlier attempt.
     #[inline]
     pub(super) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
@@ -174,7 +174,7 @@ impl RequestQueue {
     }
 
     /// Removes the next batch from the backlog, and reports its index to the followers that forwarded commands in it.
-    /// Returns the batch and its origin.
+    /// Returns the batch, and its origin: the follower that forwarded it, if batches are separated by follower.
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, cut: &Cut) -> (Batch, Option<NodeId>) {
         let is_permitted = self.ordinary_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
@@ -242,7 +242,7 @@ impl RequestQueue {
         }
     }
 
-    /// Refuses all waiting clients. A queued command was not executed; a proposed one may still be.
+    /// Refuses all waiting clients. A queued command is never executed; a proposed command may still be executed.
     pub(super) fn refuse_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
         self.backlog.refuse_all(turn, leader);
         self.refuse_up_to(turn, Index(u64::MAX), leader);

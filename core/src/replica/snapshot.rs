@@ -55,14 +55,14 @@ const STALLS_MAX: u32 = 2;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Snapshots {
     receiving: Option<Receiving>,
-    /// Received blocks that the node has not restored yet.
+    /// Received blocks that the node has not loaded into the new state yet.
     arrived: VecDeque<SnapshotEvent>,
     /// The snapshot was lost, and with it the state up to the base. Nothing can be executed until another one is
     /// installed.
     lost: bool,
     /// The member asked last for a snapshot.
     last_source: Option<NodeId>,
-    /// Blocks that peers wait for, while the disk reads them.
+    /// Blocks that peers have requested and that the disk is still reading.
     sending: Vec<(NodeId, SnapshotSeal, u64)>,
     /// When a peer last asked for a block.
     peer_served_at: Option<Time>,
@@ -70,7 +70,8 @@ pub(super) struct Snapshots {
     client_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     wanted: Index,
-    /// The value of `Log::grown` when the latest snapshot began, and its value when the latest durable snapshot began.
+    /// The values of `Log::grown` when the latest snapshot began, and when the latest durable snapshot began,
+    /// respectively.
     begun: u64,
     grown: u64,
     /// Everything up to `newest` is in a durable snapshot. The log is to be compacted up to `compact_to`.
@@ -96,7 +97,7 @@ struct Receiving {
 /// An event of a snapshot transfer, for the node that restores the state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotEvent {
-    /// Start a new, separate state, and drop one that was started before.
+    /// Start building a new, separate state, and drop any that was started earlier.
     Begin,
     /// The next bytes of the snapshot.
     Block(Bytes),
@@ -271,7 +272,8 @@ impl Replica {
         turn.note(Note::TransferGivenUp { index: receiving.seal.index });
     }
 
-    /// Installs a durable snapshot: the node's state is now that of `seal`, and the log has this history up to there.
+    /// Installs a durable snapshot. The node's state is now that of `seal`, and `history` holds the configurations up
+    /// to the snapshot's index.
     pub fn install(&mut self, turn: &mut Turn, seal: &SnapshotSeal, history: ConfigurationHistory) {
         let (index, state_hash) = (seal.index, seal.state_hash);
         if matches!(self.role, Role::Leader(_)) && index > self.log.commit_index() {
@@ -313,8 +315,8 @@ impl Replica {
         }
         self.offer_snapshot(turn, from);
         if matches!(&self.role, Role::Leader(leader) if leader.is_stalled_up_to(above)) {
-            // The sender can neither vote in that range any more nor say what is committed. After a new phase 1 this
-            // leader knows that the range is chosen, and needs no votes there.
+            // The sender can no longer vote in that range, nor say which batches are committed there. After a new phase
+            // 1 this leader knows that the range is chosen, and needs no votes there.
             let promised = self.promised;
             self.higher_promise_seen(turn, promised);
         }
@@ -327,7 +329,7 @@ impl Replica {
         }
     }
 
-    /// Handles a request for block `next`. The peer has everything below it.
+    /// Handles a request for block `next`. The peer has all earlier blocks.
     pub(super) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal, next: u64) {
         self.links.record_lag(from, turn.now);
         if turn.journal.snapshot() != Some(&seal) {
@@ -356,7 +358,7 @@ impl Replica {
         self.snapshots.wanted = self.snapshots.wanted.max(above);
     }
 
-    /// Records that a client copies the newest snapshot, which is then not replaced unless necessary.
+    /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
     pub fn keep_snapshot(&mut self, now: Time) {
         self.snapshots.client_served_at = Some(now);
     }
@@ -387,7 +389,8 @@ impl Replica {
         let (growth, grown) = (self.options.snapshot_growth, self.log.grown() - self.snapshots.grown);
         let by_growth = growth > 0 && grown >= growth.max(length);
         let sending = self.is_recent(self.snapshots.peer_served_at, now);
-        // A backup does not postpone a snapshot that is due by length: a slow client must not let the log fill up.
+        // A backup does not postpone a snapshot that the log's length requires: a slow client must not let the log fill
+        // up.
         let copying = self.is_recent(self.snapshots.client_served_at, now);
         let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
         let by_need = newest < self.snapshots.wanted && self.snapshots.wanted <= applied;
@@ -405,7 +408,7 @@ impl Replica {
         self.options.journal.persistence != Persistence::None && self.is_log_filled(1)
     }
 
-    /// Whether the log has reached its maximum length (`part` 1) or half of it (`part` 2).
+    /// Whether the log has reached `1 / part` of its maximum length, in entries or in bytes.
     fn is_log_filled(&self, part: u64) -> bool {
         let Options { length, length_bytes, .. } = &self.options;
         self.log.len() * part >= *length || self.log.bytes() * part >= *length_bytes

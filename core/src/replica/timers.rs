@@ -12,7 +12,7 @@ use core::ops::{Index, IndexMut};
 pub(super) enum Timer {
     /// Unanswered requests are retried.
     Retry,
-    /// The next batch sent to a delegate, or to a quorum only, is late and goes to other peers.
+    /// A batch that went to a delegate, or only to a quorum, becomes late and is sent to other peers.
     Overdue,
     /// The leader sends a heartbeat.
     Heartbeat,

@@ -1,15 +1,15 @@
 //! Leadership transfer: a leader hands over to another member (`Transfer`, and with leases `Released`).
 //!
-//! A leader does so when it is shut down, or when a client requests it; then it continues as a follower. It proposes
-//! nothing new and waits until all its proposals are executed. Then it stops leading, and asks a healthy follower to
-//! start a candidacy at once. It keeps running until it hears from the new leader, because the election may need its
-//! promise. So a planned shutdown costs clients a round trip or two instead of an election.
+//! A leader hands over when it is shut down, or when a client requests it; in the second case it continues as a
+//! follower. It proposes nothing new and waits until all its proposals are executed. Then it stops leading, and asks a
+//! healthy follower to start a candidacy at once. It keeps running until it hears from the new leader, because the
+//! election may need its promise. So a planned shutdown costs clients a round trip or two instead of an election.
 //!
 //! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A view is
-//! led once, so the sender never leads the named view again, and a late or repeated `Transfer` deposes no leader of
-//! that view. It deposes a leader of a higher view only if that leader has no followers (H16). It is live because
-//! nothing depends on it: if the message is lost, or the remaining proposals take longer than an election timeout, the
-//! followers miss their leader and elect another as usual.
+//! led only once, so the sender never leads the named view again, and a late or repeated `Transfer` deposes no leader
+//! of that view. It deposes a leader of a higher view only if that leader has no followers (H16). Liveness does not
+//! depend on the transfer: if the message is lost, or the remaining proposals take longer than an election timeout, the
+//! followers time out and elect another leader as usual.
 //!
 //! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
 //! resumes. That is safe because the leader has given up nothing by then: it asks the successor in the same step in
@@ -41,7 +41,7 @@ pub(super) struct Handover {
     view: View,
     /// When the transfer times out.
     until: Time,
-    /// The client that requested it and waits for the outcome, and the number of its request.
+    /// The client that requested the transfer and waits for the outcome, and the tag of its request.
     waiter: Option<(ConnectionId, u64)>,
 }
 
@@ -56,8 +56,8 @@ impl Replica {
     }
 
     fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
-        // An earlier transfer may still wait for a message from its successor, which has since handed the leadership
-        // back.
+        // An earlier transfer may still be waiting to hear from its successor, although that member has since handed
+        // the leadership back.
         self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.role.leader_mut();
         leader.successor = Some(to);
@@ -75,7 +75,7 @@ impl Replica {
 
     // ---- Requested by a client.
 
-    /// A client requests a transfer. It is answered when the transfer has succeeded or failed.
+    /// Handles a client's request for a transfer. The client is answered when the transfer has succeeded or failed.
     pub fn transfer_requested(&mut self, turn: &mut Turn, client: (ConnectionId, u64), to: Option<NodeId>) {
         match self.choose_successor(turn, to) {
             Ok(to) => self.hand_over(turn, to, Some(client)),
@@ -115,8 +115,8 @@ impl Replica {
         }
     }
 
-    /// Advances a transfer that a client requested; while the node runs there is no other kind. If the proposals are
-    /// not executed in time, this node resumes leading.
+    /// Advances a transfer that a client requested; unless the node is shutting down, there is no other kind. If the
+    /// proposals are not executed in time, this node resumes leading.
     #[inline]
     pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
         if let Some(Handover { view, .. }) = self.handover {
@@ -162,7 +162,7 @@ impl Replica {
     }
 
     /// Completes the transfer once every proposal is executed and answered. Returns whether this node has nothing left
-    /// to do: another leader was heard, or the transfer has timed out.
+    /// to do, because it has heard from another leader or the transfer has timed out.
     pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
         let Some(Handover { view, until, .. }) = self.handover else { return true };
         if let Role::Leader(leader) = &self.role

@@ -19,7 +19,7 @@ use rand_chacha::ChaCha8Rng;
 pub struct Turn<'a> {
     /// The time of this step.
     pub now: Time,
-    /// The node's own generator, seeded by the driver.
+    /// The node's own random number generator, seeded by the driver.
     pub rng: &'a mut ChaCha8Rng,
     pub journal: &'a mut Journal,
     /// Actions for the driver to perform.
@@ -58,7 +58,7 @@ pub enum Effect {
     /// Send a message that promises durable state.
     Send {
         to: NodeId,
-        /// Boxed, because acceptances are far more frequent and should stay small.
+        /// Boxed to keep `Effect` small, because acceptances are far more frequent.
         message: Box<PeerMessage>,
     },
     /// Count an acceptance here, or report it to the replica that runs phase 2 for the index.
@@ -79,8 +79,8 @@ pub enum Effect {
     EpochEntered,
 }
 
-/// Maximum number of effects held back. Beyond it the replica accepts nothing more until the disk catches up, and peers
-/// retry their requests.
+/// Maximum number of effects held back. At this limit the replica accepts nothing more until the disk catches up, and
+/// peers retry their requests.
 pub const WITHHELD_MAX: usize = 1 << 16;
 
 /// Effects that wait for the disk, in the order in which they were caused.

@@ -12,11 +12,11 @@
 //!
 //! # Why it is live
 //! A member *misses* its leader if it believes that the leader has failed. A pre-vote changes no state. It leads to a
-//! candidacy only under two conditions. The repliers that also miss their leader contain a phase 1 quorum, so a
-//! half-connected node cannot depose a healthy leader. All repliers contain a phase 2 quorum, so no node becomes a
-//! leader that could not commit anything. A leader that learns of a higher promise while a phase 2 quorum still follows
-//! it moves to a view above that promise, at most once per election timeout. So a stale `Prepare` never deposes a
-//! leader, and a replica stuck on a high promise joins again (H16).
+//! candidacy only if two conditions hold. First, the repliers that also miss their leader contain a phase 1 quorum, so
+//! a partly connected node cannot depose a healthy leader. Second, the repliers as a whole contain a phase 2 quorum, so
+//! a node that could not commit anything does not become the leader. If a leader learns of a higher promise while a
+//! phase 2 quorum still follows it, it moves to a view above that promise, at most once per election timeout. So a
+//! stale `Prepare` never deposes a leader, and a replica that is stuck on a high promise can rejoin (H16).
 //!
 //! # When a link breaks
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
@@ -102,10 +102,10 @@ pub(super) struct PreCandidate {
 pub(super) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
-    /// Since when a batch of that view has been uncommitted at that index. If there is no such batch, the time of the
-    /// last heartbeat.
+    /// The time since which a batch of that view has been waiting uncommitted at that index. If there is no such batch,
+    /// this is the time of the last heartbeat.
     since: Time,
-    /// Whether this follower grants the leader no further lease.
+    /// Whether this follower has stopped renewing the leader's lease.
     is_given_up: bool,
 }
 
@@ -131,8 +131,8 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    /// Whether `peer` has not promised yet, and the candidacy began after `after`. In a new epoch a member promises
-    /// only when it has fetched all entries of the old epoch.
+    /// Whether `peer` has not promised yet, and the candidacy began no earlier than `after`. In a new epoch a member
+    /// promises only once it has fetched all entries of the old epoch.
     pub(super) fn awaits(&self, peer: NodeId, after: Time) -> bool {
         self.since >= after && !self.answers.contains_key(&peer)
     }
@@ -141,8 +141,8 @@ impl Candidate {
 impl Replica {
     // ---- Pre-vote.
 
-    /// The election timer has fired: no leader was heard for an election timeout, the link to the leader broke, or the
-    /// last attempt failed.
+    /// Handles the election timer. It fires when this node has not heard from a leader for an election timeout, when
+    /// the link to the leader broke, or when the last election attempt failed.
     pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.role {
             self.become_follower(turn, StepDown::TimedOut);
@@ -153,8 +153,8 @@ impl Replica {
         self.following = None;
         let bound = self.bound_until(self.me);
         if turn.now < bound {
-            // This node has granted a lease that may still be relied on, so it cannot promise a view of its own. The
-            // same heartbeat bound all followers: jitter keeps them from campaigning all at once.
+            // The leader may still rely on a lease that this node granted, so this node cannot promise a view of its
+            // own. All followers' grants end at about the same time, so jitter keeps them from campaigning all at once.
             self.timers[Timer::Election] = bound + jitter(turn.rng, self.options.heartbeat);
             return;
         }
@@ -162,7 +162,8 @@ impl Replica {
             // This node would have to catch up before it leads. Another member may lag less.
             return;
         }
-        // With a stalled disk the view could not become durable, and without a state nothing could be executed.
+        // With a stalled disk this node could not make its view durable. Without its state it could not execute
+        // anything.
         if !self.disk_stalls(turn) && self.may_campaign() {
             self.start_pre_vote(turn);
         }
@@ -225,8 +226,8 @@ impl Replica {
         self.progress.is_given_up |= bound && matches!(self.role, Role::Follower) && self.is_leader_stalled(turn.now);
     }
 
-    /// Notes, with each heartbeat, whether the leader makes progress. Returns whether this follower has stopped
-    /// acknowledging it.
+    /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
+    /// acknowledging that leader's heartbeats.
     pub(super) fn has_given_up_leader(&mut self, turn: &Turn) -> bool {
         let next = (self.promised, self.log.commit_index().next());
         let is_uncommitted = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
@@ -258,7 +259,8 @@ impl Replica {
             return turn.ignore(Ignored::Unasked);
         }
         if promised > view {
-            // The peer has promised a higher view. Ask again above it. The round grows each time, so this ends.
+            // The peer has promised a higher view, so ask again with a view above it. The round grows each time, so
+            // this terminates.
             return self.start_pre_vote(turn);
         }
         pre_vote.replied.insert(from);
@@ -292,7 +294,7 @@ impl Replica {
 
     // ---- Phase 1, the candidate.
 
-    /// Promises `view`, which names this node, and asks for promises once that is durable.
+    /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
     pub(super) fn campaign(&mut self, turn: &mut Turn, view: View) {
         assert!(view > self.promised, "a view is opened once, above every promise");
         assert!(turn.now >= self.bound_until(self.me), "no candidacy begins while another leader may hold a lease");
@@ -445,7 +447,8 @@ impl Replica {
     }
 
     /// Proposes more of the recovered range, within the window. So a leader that proposes index j knows everything up
-    /// to j - W. With implicit commit, an `Accept` of j even says that all of that is committed (H9).
+    /// to j - W, where W is the window size. With implicit commit, an `Accept` of j even implies that all those indexes
+    /// are committed (H9).
     pub(super) fn recover(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
         // Takes the plan out, so that a nested call of this function does nothing.
@@ -489,8 +492,8 @@ impl Replica {
             && view > self.promised
             && self.has_followers(leader, turn.now)
         {
-            // The sender's pre-vote is outdated: it ran before this leader was heard, or long ago. A promise would
-            // depose a healthy leader.
+            // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. A
+            // promise would depose a healthy leader.
             return self.higher_promise_seen(turn, view);
         }
         self.adopt(turn, view, None);
@@ -551,8 +554,8 @@ impl Replica {
     }
 
     /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
-    /// timeout. A quorum must have acknowledged this leader: a leader that was elected by late promises has lost its
-    /// followers already, and two leaders would depose each other for ever.
+    /// timeout. It does so only if a quorum has recently acknowledged it. A leader that was elected by late promises
+    /// has already lost its followers, and without this condition two leaders would depose each other for ever.
     pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };

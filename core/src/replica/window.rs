@@ -23,13 +23,13 @@ pub struct Slot {
     pub targets: Option<NodeSet>,
     /// When the proposal was last sent.
     pub sent: Time,
-    /// How often the leader retransmitted it.
+    /// How many times the leader has retransmitted the proposal.
     pub resent: u32,
     pub copies: Copies,
 }
 
 /// The members that were sent a large batch after answering `Missing`. Each is stored with the number of
-/// retransmissions at the time of that copy.
+/// retransmissions that had happened when its copy was sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Copies(Vec<(NodeId, u32)>);
 

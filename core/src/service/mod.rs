@@ -38,12 +38,12 @@ use alloc::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of requests announced to [`Service::anticipate`] at once. A processor can hardly perform more memory
-/// accesses in parallel.
+/// Maximum number of requests announced to [`Service::anticipate`] at once. That is about as many memory accesses as a
+/// processor can run in parallel.
 pub const ANTICIPATED_MAX: usize = 32;
 
-/// The maximum size in bytes of a reply's brief form (see [`Service::abridge`]). A session stores this much without an
-/// allocation.
+/// The maximum size in bytes of a reply's brief form (see [`Service::abridge`]). A session stores a reply of this size
+/// without an allocation.
 pub const BRIEF_MAX: usize = 38;
 
 /// The position, time and caller of a request's execution. They are the same on every replica.
@@ -55,7 +55,7 @@ pub struct Applied<'a> {
     pub position: u32,
     /// Log time. It never goes back, and runs ahead of real time only by the rate error of the clocks.
     pub log_time: Time,
-    /// The sender of the request. Write permissions are checked here, so that all replicas decide alike.
+    /// The sender of the request. Write permissions are checked here, so that all replicas make the same decision.
     pub caller: CallerRef<'a>,
 }
 
@@ -155,7 +155,7 @@ pub trait Service {
     /// `at.position` is 0, and `at.caller` is anonymous.
     fn advance(&mut self, _at: &Applied) {}
 
-    /// The earliest log time at which something may expire; `None` if nothing can. The leader proposes empty batches
+    /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty batches
     /// until log time reaches it.
     fn next_expiry(&self) -> Option<Time> {
         None
@@ -170,8 +170,8 @@ pub trait Service {
     }
 
     /// Called when a session has no room to keep `reply`, the reply to a request that was executed. Appends a brief
-    /// form of at most [`BRIEF_MAX`] bytes, which is then the reply to every retry of the request. It must be accurate,
-    /// and should include what the client cannot read later.
+    /// form of at most [`BRIEF_MAX`] bytes, which is then the reply to every retry of the request. The brief form must
+    /// be accurate, and should include whatever the client cannot obtain by a later read.
     fn abridge(&self, reply: &[u8], brief: &mut Vec<u8>);
 
     /// Evaluates a request that changes nothing. The request has passed [`Service::check`] for [`Access::Read`].
@@ -181,14 +181,14 @@ pub trait Service {
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
 
-    /// Whether `caller` may read the result of this request. Called on the state that will answer the request, right
-    /// before [`Service::query`].
+    /// Checks that `caller` is allowed to read the result of this request. Called on the state that will answer the
+    /// request, right before [`Service::query`].
     fn authorize_read(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }
 
-    /// Whether `caller` may receive the events of a watch. Called before each response, so a watch ends when its
-    /// permission is revoked.
+    /// Checks that `caller` is allowed to receive the events of a watch. Called before each response, so a watch ends
+    /// when its permission is revoked.
     fn authorize_watch(&self, _caller: CallerRef<'_>, _watch: &[u8]) -> Result<(), RequestError> {
         Ok(())
     }

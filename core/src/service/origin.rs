@@ -5,8 +5,8 @@ use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};
 use crate::ids::Index;
 use core::ops::Range;
 
-/// How far a restore advances the log index. If the clock is wrong, the revision advances at least as far. With 10,000
-/// writes a second, the old cluster would have to run for five days after the backup to close this gap.
+/// How far a restore advances the log index. If the clock is wrong, the revision advances by at least this much too.
+/// With 10,000 writes a second, the old cluster would have to run for five days after the backup to close this gap.
 pub const RESTORE_GAP: u64 = 1 << 32;
 
 /// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound leaves room for 2^50 more
@@ -20,8 +20,8 @@ pub fn clock_number(highest: u64, unix_ns: u64) -> Option<u64> {
 }
 
 /// The number at which the revisions and ids of a restored cluster start. It is always above `highest`, so a wrong
-/// clock never prevents a restore. Even a wrong clock's reading is added, so that two restores are unlikely to use the
-/// same numbers.
+/// clock never prevents a restore. If the clock is wrong, its reading is still added as an offset, so that two restores
+/// are unlikely to use the same numbers.
 pub fn first_number(highest: u64, unix_ns: u64) -> u64 {
     clock_number(highest, unix_ns).unwrap_or(highest + RESTORE_GAP + unix_ns / 1000 % (1 << 40))
 }

@@ -4,16 +4,16 @@
 //! ```text
 //! stream   part, part, part, ...                     cut into blocks of a fixed size
 //! part     length 4, then that many bytes
-//! first    the head: index, log time, the configuration there, and the next one if the log names it by then; each with
-//!          the disks that vote under it and the addresses, once a change has named them
+//! first    the head: index, log time, the configuration at that index, and the next one if already logged; each with
+//!          its voting disks and their addresses, if a configuration change has named them
 //! then     sessions with their replies, then the service's own parts
 //! ```
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
 //! same bytes, and a transfer started by one of them can be finished by another.
 //!
-//! A received stream may come from a damaged disk or a faulty peer. A length field is acted on only once that many
-//! bytes have arrived, and the state is used only if its hash is the expected one. Every part contributes to that hash,
-//! except for the configurations of later epochs, which the checksum of the snapshot covers.
+//! A received stream may come from a damaged disk or a faulty peer. A part is processed only once all the bytes that
+//! its length field announces have arrived, and the state is used only if its hash is the expected one. Every part
+//! contributes to that hash, except for the configurations of later epochs, which the checksum of the snapshot covers.
 
 use super::{Captured, Machine, Service, session::StampFilter};
 use crate::{
@@ -124,7 +124,7 @@ impl Snapshotter {
     }
 
     /// Passes the next `size` bytes to `take`, or fewer at the end of the stream. Returns `None` if another call is
-    /// needed to fill the block, or the stream is over.
+    /// needed to fill the block, or if the stream has ended.
     pub fn block<S: Service, R>(
         &mut self,
         machine: &mut Machine<S>,
@@ -227,7 +227,7 @@ impl<S: Service> Restorer<S> {
     }
 
     /// Returns the state of a backup, if it is complete and has the expected index. There is no state hash to compare,
-    /// because a backup omits parts of the snapshot. The caller verifies the backup's bytes instead.
+    /// because a backup omits some parts of the snapshot. The caller verifies the backup's bytes instead.
     pub fn finish_backup(self, index: Index) -> Result<Machine<S>, SnapshotError> {
         let state_hash = self.machine.state_hash();
         self.finish(index, state_hash).map(|(machine, _)| machine)

@@ -5,8 +5,8 @@ use crate::ids::Revision;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A service that records each execution. It appends the request to a journal and answers with the journal's length,
-/// padded to the length that the request's first byte asks for, in units of a hundred bytes.
+/// A service that records each execution. It appends the request to a list, and replies with the list's length. The
+/// reply is padded with 100 bytes times the value of the request's first byte.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tape(pub Vec<Vec<u8>>);
 

@@ -31,7 +31,7 @@ pub enum Encoded<'e> {
 
 /// Bytes of one scratch allocation.
 const SCRATCH: usize = 16 << 10;
-/// Free space ensured before each frame: more than any header without a list needs.
+/// Free bytes reserved before each frame is encoded: enough for any header that contains no list.
 const FRAME_ROOM: usize = 512;
 /// Most headers fit into this many bytes. They are first encoded on the stack, which is faster than appending byte by
 /// byte.

@@ -35,11 +35,11 @@ impl fmt::Display for Kind {
 pub enum FrameError {
     /// The first byte is not [`MAGIC`].
     Magic(u8),
-    /// The layout has another version.
+    /// The frame has another version of the layout.
     Version(u8),
     /// The checksum of the head does not match.
     HeadChecksum,
-    /// No kind has this number, or the byte after it is not zero.
+    /// The kind byte is unknown, or the reserved byte after it is not zero.
     UnknownKind(u8, u8),
     /// The frame carries another kind of message than this port expects.
     WrongKind { expected: Kind, actual: Kind },
@@ -50,7 +50,8 @@ pub enum FrameError {
         /// In bytes, including the head.
         actual: u64,
     },
-    /// The header is over its limit, which is lower because a decoded header may take many times its encoded size.
+    /// The header is over its limit. That limit is lower than the frame's, because a decoded header may take many times
+    /// its encoded size.
     HeaderTooLarge {
         /// The largest permitted size in bytes.
         limit: u64,
@@ -338,7 +339,7 @@ impl<M: Framed> FrameReader<M> {
         self.head[self.head_len..][..part.len()].copy_from_slice(part);
         self.head_len += part.len();
         if self.head_len > 0 {
-            // A peer with another protocol gets the error at once, not after a whole head.
+            // A peer that speaks another protocol gets the error at the first byte, not after a whole head.
             check_magic(self.head[0])?;
         }
         if self.head_len == HEAD_LEN {

@@ -7,7 +7,8 @@ use alloc::{format, string::String};
 use core::fmt::Debug;
 use expect_test::{Expect, expect};
 
-/// The frames of `messages` in hexadecimal, without the large ones: the head, then the body in rows.
+/// Compares `expected` with the frames of `messages` in hexadecimal: the head, then the body in rows. Large frames are
+/// skipped.
 fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
     let mut text = String::new();
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
@@ -25,7 +26,7 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
     expected.assert_eq(&text);
 }
 
-/// The debug form of a message, from the name of its variant on.
+/// The debug form of a message, starting at the name of its variant.
 fn text_of(message: &impl Debug) -> String {
     let text = format!("{message:?}");
     let body = text.split_once("body: ").map_or(&*text, |(_, body)| body);

@@ -1,8 +1,9 @@
-//! A link between two members: control messages and bulk data on one stream, with control first.
+//! A link between two members: control messages and bulk data share one stream, and control messages have priority.
 //!
 //! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
-//! within a [send window](crate::send_window). So a heartbeat waits for one send window at most, which takes about half
-//! the time between heartbeats, no matter how many batches are queued and how large the buffers on the way are.
+//! within a [send window](crate::send_window). So a heartbeat waits behind at most one send window of data, which takes
+//! about half the heartbeat interval. That holds no matter how many batches are queued and how large the network's
+//! buffers are.
 //!
 //! ```text
 //! byte  0     b6, in place of the first byte of a frame
@@ -47,7 +48,7 @@ pub struct Outbox<T> {
     offset: usize,
     queued: usize,
     window: SendWindow,
-    /// Bytes sent since the last piece that wanted an ack, and the time of that piece.
+    /// Bytes sent since the last piece that asked for an ack, and when that piece was sent.
     unmarked: u64,
     marked_at: Time,
     marks: u64,
@@ -128,7 +129,7 @@ impl<T: Clone> Outbox<T> {
         Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
-    /// Records that the peer has a backlog, so acks wait behind its bulk data.
+    /// Records that the peer has a backlog, so its acks wait behind its bulk data.
     pub fn peer_has_backlog(&mut self, now: Time) {
         self.window.share(now);
     }
@@ -157,7 +158,8 @@ pub enum Received {
     Ack,
 }
 
-/// Separates the two lanes in the bytes of one link. It holds at most one unfinished frame of each.
+/// Separates control frames from bulk frames in the bytes of one link. It holds at most one unfinished frame of each
+/// kind.
 #[derive(Debug, Default)]
 pub struct LinkReader {
     control: FrameReader<PeerMessage>,
@@ -263,7 +265,7 @@ mod tests {
             let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
             assert!(stream.len() < 40_000, "{} bytes before the first echo", stream.len());
             while !stream.is_empty() {
-                // The base delay expires several times.
+                // Enough time passes for the send window's base delay to expire several times.
                 now = now + Span::millis(300);
                 for mut bytes in stream.chunks(step) {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {

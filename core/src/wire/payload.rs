@@ -76,7 +76,8 @@ impl Framed for ClientRequest {
     }
 }
 
-/// A reply may be longer than any request (a listing), and the text of a refusal is part of the header.
+/// The limits are high: a reply, such as a listing, may be longer than any request, and the text of a refusal is part
+/// of the header.
 impl Framed for ClientResponse {
     const KIND: Kind = Kind::Response;
     const FRAME_MAX: usize = 32 << 20;

@@ -60,7 +60,7 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
         assert_eq!(encode(&decoded), bytes, "{message:?}");
         stream.extend_from_slice(&bytes);
     }
-    // First every piece size up to a few heads, then pieces with many frames.
+    // Read the stream in parts of every size up to a few heads, then in parts that hold many frames.
     for part in (1..64).chain([1000, 5000, stream.len()]) {
         let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
         let mut read = Vec::new();
@@ -135,7 +135,8 @@ fn truncation_trailing_bytes_and_bit_flips_are_rejected() {
     check_damage(&responses());
 }
 
-/// With valid checksums, a header that is cut short or extended must be refused, and no changed byte may panic.
+/// Forges headers with valid checksums. A header that is cut short or extended must be refused, and no changed byte may
+/// cause a panic.
 fn check_forgery<M: Framed + PartialEq + Debug>(messages: &[M]) {
     for message in messages {
         let bytes = encode(message);

@@ -8,7 +8,7 @@ use iosdb_core::{
     service::word_bytes,
 };
 
-/// The bytes left to decode. A length is used only if that many bytes are there.
+/// The bytes left to decode. A length prefix is accepted only if that many bytes follow.
 #[derive(Clone, Debug)]
 pub struct Cursor<'a> {
     rest: &'a [u8],

@@ -8,8 +8,8 @@ use super::{
 use bytes::Bytes;
 use iosdb_core::Revision;
 
-/// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is that of the reply:
-/// the rest is read in the same state, whatever has changed since.
+/// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is the revision of
+/// the reply: the rest is read at that revision, whatever has changed since.
 ///
 /// Returns `None` if the range is complete, if its own limit ended it, or if the request has other operations too.
 pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
@@ -28,8 +28,8 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
 }
 
-/// Whether a range among these operations ends before its own limit, because the reply is full. This happens only in
-/// read-only requests.
+/// Whether the result of any range among these operations stops short of the range's limit because the reply is full.
+/// This happens only in read-only requests.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
     operations.into_iter().flatten().zip(outcomes).any(|both| match both {
         (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),

@@ -28,9 +28,9 @@ use iosdb_core::{LeaseId, Revision, Span};
 pub const REPLY_MAX: usize = 2 << 20;
 /// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
 pub(super) const REQUEST_VISITED_MAX: usize = 100_000;
-/// Maximum bytes of events that the deletions of one revision cause. A watch without previous entries gets them in one
-/// message. Writes are bounded by the length of their request. The size of previous entries is unbounded, so a watch
-/// that includes them may get a revision in several messages.
+/// Maximum bytes of watch events that the deletions of one revision may cause. So a watch that does not ask for
+/// previous entries gets each revision in one message: the events of writes are bounded by the length of their request.
+/// The size of previous entries is unbounded, so a watch that includes them may get a revision in several messages.
 pub(super) const DELETIONS_MAX: usize = 16 << 20;
 
 /// The revisions, version and lease of a key.
@@ -42,7 +42,7 @@ pub struct Metadata {
     pub modified: Revision,
     /// Number of writes since it was created.
     pub version: u64,
-    /// The lease whose end deletes the key, or [`LeaseId::NONE`].
+    /// The lease that deletes the key when it ends, or [`LeaseId::NONE`].
     pub lease: LeaseId,
 }
 
@@ -118,13 +118,13 @@ pub enum OperationReply<'a> {
     Lease {
         lease: LeaseId,
         ttl: Span,
-        /// The time left until the lease ends, at the log time of the last batch.
+        /// The time left until the lease ends, measured from the log time of the last batch.
         left: Span,
         keys: List<'a, &'a [u8]>,
     },
     Leases {
         leases: List<'a, LeaseId>,
-        /// Whether there are more after these.
+        /// Whether more leases follow these.
         more: bool,
     },
     /// Revocation, compaction, or a raised revision.
@@ -139,7 +139,7 @@ pub struct Found<'a> {
     pub pairs: List<'a, Pair<'a>>,
     /// Whether more keys remain, because the range's limit or the reply's size limit was reached.
     pub more: bool,
-    /// The key at which to continue, if there are more and the result is in the order of keys.
+    /// The key at which to continue, if more keys remain and the result is sorted by key.
     pub next: &'a [u8],
 }
 
@@ -166,7 +166,7 @@ pub enum Reply<'a> {
 pub enum Brief {
     /// The request was refused and changed nothing. The reason is lost.
     Refused,
-    /// The request was executed, at the revision of this answer. Its results are lost, except for this:
+    /// The request was executed, at the revision of this answer. Its results are lost, except for `held`.
     Done {
         /// Whether the conditions of all top-level transactions held. Nested transactions do not count.
         held: bool,
@@ -337,7 +337,7 @@ pub(super) fn abridge(reply: &[u8], brief: &mut Vec<u8>) {
     brief.extend_from_slice(&[BRIEF, u8::from(done), u8::from(held)]);
 }
 
-/// Decodes outcomes up to the end of the bytes. `depth` is how deep branches may still be nested.
+/// Decodes outcomes up to the end of the bytes. `depth` is the number of further nesting levels allowed for branches.
 fn outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<OperationReply<'a>>> {
     let mut outcomes = Vec::new();
     while !from.is_empty() {
@@ -418,7 +418,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Counts deletions whose events have this many bytes.
+    /// Charges the event bytes of deletions against the request's limit.
     pub fn delete(&mut self, event_bytes: usize) -> Result<(), ExecutionError> {
         self.deletion_bytes_left = self.deletion_bytes_left.checked_sub(event_bytes).ok_or(ExecutionError::TooLarge)?;
         Ok(())
@@ -454,7 +454,7 @@ impl<'a> Writer<'a> {
         self.out.push(DONE);
     }
 
-    /// The outcomes that `write` adds belong to a branch of a transaction.
+    /// Writes a branch of a transaction, with the outcomes that `write` adds.
     pub fn branch<T>(&mut self, held: bool, write: impl FnOnce(&mut Self) -> T) -> T {
         self.out.extend_from_slice(&[BRANCH, u8::from(held)]);
         self.list(write)
@@ -530,7 +530,7 @@ impl PairsWriter<'_, '_> {
         self.count += keys;
     }
 
-    /// Counts a key that this range visits, found or not.
+    /// Counts a key that this range visits, whether or not the key is returned.
     pub fn visit(&mut self) -> Result<(), ExecutionError> {
         self.writer.visit()
     }

@@ -34,7 +34,7 @@
 //! and `end`.
 //!
 //! Options, such as `--prefix`, are typed as in the same commands of `ios`. In quotes they are data.
-//! `set`, `del`, `rm` and `list` are other names of `put`, `delete` and `ls`.
+//! `set` is an alias of `put`, `del` and `rm` are aliases of `delete`, and `list` is an alias of `ls`.
 
 mod commands;
 mod parser;
@@ -69,7 +69,7 @@ impl core::error::Error for InvalidCommand {}
 pub struct Page {
     /// The text for users.
     pub text: Vec<u8>,
-    /// The request for the rest, in the same state.
+    /// The request for the rest of the result, at the same revision.
     pub next: Bytes,
 }
 
@@ -91,7 +91,8 @@ pub fn parse_words(words: &[&[u8]]) -> Result<(Access, Bytes), InvalidCommand> {
     finish(request)
 }
 
-/// Splits a line with one command into words, by the same rules, for commands that are not store requests.
+/// Splits a line with one command into words, by the quoting rules above. Used for commands that are not store
+/// requests.
 pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     parser::words(line)
 }

@@ -5,8 +5,9 @@
 //! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
 //! ```
-//! A watch is a revision, not a queue: a member asks for the events from there on, and gets the revision at which to
-//! continue. So a watch survives a snapshot restore, and a slow watcher needs no buffer.
+//! A watch is a position in the history, not a queue: a member asks the store for the events from a revision on, and
+//! also gets the revision at which to continue. So a watch survives a snapshot restore, and a slow watcher needs no
+//! buffer.
 
 use crate::{
     Keys, List, Pair,

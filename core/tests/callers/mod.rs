@@ -9,7 +9,7 @@ use iosdb_core::{
     wire::{Encoder, decode_frame},
 };
 
-/// Records the caller of each write. Only users may read and watch.
+/// Records the caller of each write. Only callers with a user name may read and watch.
 #[derive(Clone, Debug, Default)]
 struct Recorder(Vec<String>);
 

@@ -1,4 +1,5 @@
-//! A forwarded write whose message arrives twice: its refusal is final, because the leader takes no second copy.
+//! Tests a forwarded write whose message arrives twice. Its refusal is final, because the leader rejects the second
+//! copy.
 
 use bytes::Bytes;
 use iosdb_core::{

@@ -151,7 +151,7 @@ impl Cluster {
         self.members.get_mut(usize::from(id.0)).ok_or(format!("there is no member {id}"))
     }
 
-    /// Formats an empty directory, to join a running cluster if there is one.
+    /// Formats an empty directory. With `bootstrapped`, the directory is set up to join that running cluster.
     pub fn format(&mut self, id: NodeId, nonce: u128, bootstrapped: Option<BootstrapInfo>) {
         let actions = match bootstrapped {
             Some(bootstrapped) => {
@@ -167,7 +167,7 @@ impl Cluster {
         if self.is_up(id) {
             return Err(format!("{id} is up"));
         }
-        // The machine's name identifies the member and its run.
+        // The machine's name identifies the member and its incarnation.
         let machine = format!("{id}/{}", self.member(id)?.starts + 1);
         if let Some(launch) = &mut self.options.launch {
             launch.machine = machine;

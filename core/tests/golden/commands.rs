@@ -366,7 +366,7 @@ fn read(cluster: &mut Cluster, id: NodeId, mode: &str, words: &[&str]) -> Result
     send_as_read(cluster, id, mode, &line)
 }
 
-/// Sends any command as a read: a client's claim need not be true.
+/// Sends any command as a read, even one that writes, because a node must not trust a client's claim.
 fn send_as_read(cluster: &mut Cluster, id: NodeId, mode: &str, line: &str) -> Result<(), String> {
     cluster.node(id)?;
     let (_, payload) = text::parse_line(line).map_err(|_| format!("`{line}` is not a command"))?;
@@ -467,8 +467,8 @@ fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result
     Ok(())
 }
 
-/// Delivers all messages in transit. Then enough time passes for every node to miss its leader, and only node `id`
-/// acts.
+/// Elects node `id`. Delivers all messages in transit, lets enough time pass for every node to time out on its leader,
+/// and then lets only `id` act.
 fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let mut leads = false;
     with_hidden_sends(cluster, |cluster| leads = cluster.elect(id))?;

@@ -1,8 +1,8 @@
-//! Levels of a cluster: its data directories stay readable, and older binaries open them until the level is raised.
+//! Tests of cluster levels: data directories stay readable, and older binaries open them until the level is raised.
 //!
-//! `level-1.txt` and the others are data directories, written by the first program with that level. They must never
-//! change. Parts that are not listed are zero. To add one, list it as an empty file, and run the tests with
-//! `UPDATE_EXPECT=1`.
+//! `level-1.txt` and its siblings are data directories, each written by the first binary with that level. They must
+//! never change. Bytes that they do not list are zero. To add a level, create an empty file, list it in `DIRECTORIES`,
+//! and run the tests with `UPDATE_EXPECT=1`.
 
 mod recording;
 
@@ -82,7 +82,7 @@ fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The level in the identity that this action writes: the last byte of the content of a slot.
+/// The level in the identity record that this action writes. It is the last byte of a slot's content.
 fn level_of(action: &DiskAction) -> Option<u32> {
     let DiskAction::Write { file: FileId::Identity, writes } = action else { return None };
     let (_, slot) = writes.first()?;
@@ -125,7 +125,7 @@ fn downgrade_works_until_level_is_raised() {
         assert_eq!(cluster.node(N0).unwrap().epoch(), change.epoch);
         let written = std::mem::take(&mut cluster.observer.0);
 
-        // Both halves of the marked identity are durable before the change is written.
+        // Both halves of the identity file durably record the new level before the change is written.
         let entry = Batch::change(&change);
         let entry = entry.bytes();
         let holds = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);

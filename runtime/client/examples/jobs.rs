@@ -1,4 +1,5 @@
-//! Workers share a list of jobs. A transaction gives each job to one worker, and a lease frees it when the worker dies.
+//! Workers share a list of jobs. A transaction gives each job to one worker, and a lease frees the job if the worker
+//! dies.
 //!
 //! ```sh
 //! ios dev -n 3                                                    # in another terminal
@@ -31,8 +32,8 @@ pub fn take(store: &Store, worker: &str, lease: LeaseId) -> Result<Option<Job>, 
     Ok(None)
 }
 
-/// Removes a job that is done. Returns false if this worker's lease has ended meanwhile, so that another worker may
-/// have taken the job too.
+/// Removes a job that is done. Returns false if this worker's lease has ended meanwhile, in which case another worker
+/// might have taken the job too.
 pub fn finish(store: &Store, worker: &str, job: &[u8]) -> Result<bool, StoreError> {
     let owner = owner_key(job);
     let done = Transaction::new()

@@ -10,7 +10,7 @@ pub struct Value {
     pub bytes: Vec<u8>,
     /// The revision at which the key was created.
     pub created: Revision,
-    /// The revision of its last write.
+    /// The revision of the key's last write.
     pub modified: Revision,
     /// The number of writes since the key was created.
     pub version: u64,
@@ -33,7 +33,7 @@ pub struct Change {
 /// What the cluster knows about a lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseInfo {
-    /// The lease expires after this time without a refresh.
+    /// The lease expires if it is not refreshed for this long.
     pub ttl: Duration,
     /// The time until the lease expires.
     pub remaining: Duration,
@@ -44,11 +44,12 @@ pub struct LeaseInfo {
 /// What a client knows about its own lease or lock. The client stops relying on a lease before the cluster expires it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseState {
-    /// The lease is held for at least this time, and longer if the next refresh succeeds.
+    /// The lease is held for at least this long, and longer if the next refresh succeeds.
     Held(Duration),
-    /// The lease is still held for this time, but the cluster does not answer. Finish the work that needs it soon.
+    /// The lease is still held for this long, but the cluster does not answer. Work that needs the lease should finish
+    /// soon.
     AtRisk(Duration),
-    /// Another client may hold the lease or lock. Stop the work that needs it at once.
+    /// Another client might hold the lease or lock now. Immediately stop the work that needs it.
     Lost,
 }
 

@@ -39,7 +39,8 @@ pub enum Effect {
     NotDone,
     /// The request was executed exactly once. Only its results are missing.
     Done,
-    /// The request is executed at most once, and perhaps later. Read before a retry, or make the write conditional.
+    /// The request is executed at most once, and perhaps later. Before retrying, read the key to find out, or make the
+    /// write conditional.
     Unknown,
 }
 

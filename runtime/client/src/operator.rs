@@ -11,7 +11,7 @@ use std::{collections::VecDeque, fmt, io, time::Duration};
 
 /// Delay before a request to a member is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The timeout for the roster of one member, so that a hung member does not use up the overall timeout.
+/// The timeout for reading the roster from one member, so that a hung member does not use up the overall timeout.
 const ROSTER_TIMEOUT: Span = Span::secs(1);
 
 /// The reason why a configuration change has failed.
@@ -23,7 +23,7 @@ pub enum ChangeError {
     Edit(EditError),
     /// The leader has refused, or another change came first.
     NotDone(String),
-    /// The change may still take effect.
+    /// The outcome is unknown: the change might still take effect.
     Unknown(String),
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for ChangeError {
 
 impl std::error::Error for ChangeError {}
 
-/// The cluster before and after an edit. Both are equal if there was nothing to do.
+/// The cluster before and after an edit. The two rosters are equal if there was nothing to do.
 #[derive(Clone, Debug)]
 pub struct Changed {
     pub before: Roster,
@@ -71,8 +71,8 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Finds the cluster. `addresses` are the `host:port` of one or more members. This call, and each later change,
-    /// fails after `timeout`.
+    /// Finds the cluster. `addresses` are the `host:port` of one or more members. This call and each later change fail
+    /// if they take longer than `timeout`.
     pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
         let endpoints: Vec<String> = addresses.into_iter().map(|address| address.to_string()).collect();
         let (clock, timeout) = (Clock::default(), Span::from(timeout));
@@ -116,8 +116,9 @@ impl Operator {
         }
     }
 
-    /// Carries out `edit`. A refusal is reported only at the timeout, because its cause may be transient: a new disk
-    /// catches up, or an election is decided. With `force`, the new quorums may depend on a new disk.
+    /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
+    /// a new disk that is still catching up, or an election in progress. With `force`, the new quorums are allowed to
+    /// depend on a new disk.
     pub fn change(&mut self, edit: &Edit, force: bool) -> Result<Changed, ChangeError> {
         self.change_if(edit, force, |_, _| Ok(()))
     }
@@ -177,7 +178,7 @@ impl Operator {
     /// Waits until the epoch of `change` is in force. If the change names the disks, this also waits for the first
     /// entry of the epoch: only then may the disks of removed members be destroyed.
     fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
-        // The last refusal may have come just before the timeout.
+        // The change might have been accepted just before the timeout, so allow time to read the result.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
         loop {
             if let Ok(roster) = self.roster() {

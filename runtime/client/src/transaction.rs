@@ -153,7 +153,7 @@ impl Operation {
         store::Operation::Delete { keys, limit: u32::MAX, previous: false }.into()
     }
 
-    /// Adds to a value that is a decimal number. A missing key counts as 0.
+    /// Adds `by` to the key's value, which must be a decimal number. A missing key counts as 0.
     pub fn increment(key: impl AsRef<[u8]>, by: i64) -> Self {
         store::Operation::Increment { key: key.as_ref(), by }.into()
     }
@@ -176,7 +176,7 @@ impl From<Transaction> for Operation {
 pub struct Committed {
     /// Whether all conditions held. If not, the operations of [`Transaction::otherwise`] were executed.
     pub succeeded: bool,
-    /// The revision of its writes, or the current revision if it changed nothing.
+    /// The revision of the transaction's writes, or the current revision if it changed nothing.
     pub revision: Revision,
     /// One result for each executed operation, in order.
     pub results: Vec<OperationResult>,
@@ -201,7 +201,7 @@ pub enum OperationResult {
 }
 
 impl Committed {
-    /// The entries that its operations have read, in order. Nested transactions are included.
+    /// The entries that the transaction has read, in order. Nested transactions are included.
     pub fn entries(&self) -> Vec<&Entry> {
         let mut all = Vec::new();
         for result in &self.results {

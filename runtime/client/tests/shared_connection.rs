@@ -119,14 +119,15 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
         left.len() == 1
     });
 
-    // One lane gets a response now and then; the other gets none, and leaves the connection. It must not return to it.
+    // One lane gets a response now and then; the other gets none, and leaves the connection. That lane must not use the
+    // connection again.
     until(&mut driver, &mut node, |_, node| {
         node.peers[0].send(&ClientResponse::Done { tag: served.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored)
     });
     assert_eq!(driver.connections(), 2, "the other lane has kept the first connection");
 
-    // This refusal belongs to the attempt that was lost on the old connection. If it were taken as an answer to the
+    // This refusal belongs to the attempt that was lost on the old connection. If it were treated as an answer to the
     // current attempt, the operation would end.
     let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = node.peers[1].writes[0].clone() else {
         unreachable!()

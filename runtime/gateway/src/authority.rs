@@ -1,7 +1,7 @@
 //! Makes the requests of Go clients acceptable to `h2`.
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
-//! `:authority` of a request. That is not a valid authority. Servers in Go accept it, and `h2` refuses the request. So
+//! `:authority` of a request. That is not a valid authority. Servers in Go accept it, but `h2` refuses the request. So
 //! a constant replaces an invalid authority before `h2` sees it. A valid one stays, because the rules for
 //! [browsers](crate::browsers) need it.
 //!
@@ -44,7 +44,7 @@ const HUFFMAN: [(u32, u32, &[u8]); 5] = [
 /// Filters the received bytes of one connection.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    /// Number of further bytes that pass through unchanged.
+    /// How many of the next bytes pass through unchanged.
     passthrough: usize,
     /// The received part of an incomplete frame.
     frame: BytesMut,

@@ -1,18 +1,18 @@
-//! Protects data from foreign web pages. Any program that can connect to this port may use it. But a web page can also
-//! make its visitor's browser connect, from inside the network. So requests from pages of other sites may neither read
-//! nor write data.
+//! Protects data from foreign web pages. Any program that can connect to this port is allowed to use it. But a web page
+//! can also make its visitor's browser connect, from inside the network. So requests from pages of other sites may
+//! neither read nor write data.
 //!
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
 //!   `Referer` or `Sec-Fetch-Site`, but each of them is missing in some requests. All that are present must match,
 //!   and a write needs at least one: an `<img>` on a page without referrer can send a GET with none of them.
 //! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
-//!   then counts as same-origin. Its requests have that name as `Host`. So the `Host` must be an IP address, which no
-//!   page can rebind, or a name from the configuration.
+//!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be an IP address,
+//!   which no page can rebind, or a name from the configuration.
 //!
-//! Programs are not restricted, because behind load balancers and service names they send any `Host`. Browsers are told
-//! apart from programs by `Accept-Language`, which every browser sends and a page cannot remove. The `fetch` of Node.js
-//! and Deno sends such headers too, but in combinations that no page can cause.
+//! Programs are not restricted, because they can send any `Host` when they connect through a load balancer or a service
+//! name. Browsers are told apart from programs by `Accept-Language`, which every browser sends and a page cannot
+//! remove. The `fetch` of Node.js and Deno sends such headers too, but in combinations that no page can cause.
 
 use http::{HeaderValue, Method, Request, header::HOST};
 use iosdb_core::service::Access;
@@ -90,7 +90,7 @@ pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(
     Ok(())
 }
 
-/// Whether a page or origin is at `host`. The scheme may differ behind a proxy that terminates TLS.
+/// Whether the URL of a page or an origin names `host`. The scheme may differ behind a proxy that terminates TLS.
 fn is_same_origin(page: &str, host: &str) -> bool {
     let Some((scheme, rest)) = page.split_once("://") else { return false };
     let port = match scheme {

@@ -1,7 +1,8 @@
 //! A client of the protocol of etcd v3, as a state machine over bytes: the counterpart of [`http2`](crate::http2).
 //!
-//! Its driver owns the socket. After received bytes and new calls, [`Client::advance`] drives the connection, and
-//! [`Client::take_output`] returns the bytes to send. Then each [`ClientCall`] can be polled for its reply.
+//! The caller owns the socket. After receiving bytes or starting calls, it calls [`Client::advance`] to drive the
+//! connection, and [`Client::take_output`] to get the bytes to send. Then each [`ClientCall`] can be polled for its
+//! reply.
 
 use crate::{
     error::{COMPACTED, COMPRESSED, Code},
@@ -106,7 +107,7 @@ impl Client {
         Self { pipe, connection, sender, url: url.to_owned() }
     }
 
-    /// Takes received bytes, for the next [`Client::advance`].
+    /// Buffers received bytes for the next [`Client::advance`].
     pub fn receive(&mut self, bytes: &[u8]) {
         self.pipe.receive(|input| input.extend_from_slice(bytes));
     }

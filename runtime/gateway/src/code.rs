@@ -24,7 +24,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// As gRPC demands, a number that it does not define counts as `Unknown`.
+    /// The code with this number. An undefined number counts as `Unknown`, as gRPC requires.
     pub(crate) fn from_number(number: i32) -> Self {
         use Code::*;
         let all = [

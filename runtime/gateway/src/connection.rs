@@ -16,13 +16,14 @@ const HTTP2: &[u8] = b"PRI";
 /// The preface that an HTTP/2 client sends before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The requests that a connection may make. Health checks and metrics are in every scope.
+/// The requests that a connection may make. Every scope allows health checks and metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
     Full,
-    /// The connection is above the connection limit. Other requests are refused as overloaded.
+    /// The connection exceeds the limit on connections. Requests other than health checks and metrics are refused as
+    /// overloaded.
     Surplus,
-    /// The connection uses the monitoring address. Other requests are forbidden.
+    /// The connection uses the monitoring address. Requests other than health checks and metrics are forbidden.
     Monitoring,
 }
 
@@ -66,7 +67,7 @@ impl Connection {
         self.protocol.as_deref_mut()
     }
 
-    /// Takes received bytes, for the next [`Connection::advance`].
+    /// Buffers received bytes for the next [`Connection::advance`].
     pub fn receive(&mut self, bytes: &[u8]) {
         match &mut self.protocol {
             Some(protocol) => protocol.receive(bytes),

@@ -1,6 +1,6 @@
 //! The errors of calls, with the codes of gRPC and the texts of etcd.
 //!
-//! Clients compare the whole text of an error, so none of these may change.
+//! Clients compare the whole text of an error, so these texts must not change.
 
 pub(crate) use crate::code::Code;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! One HTTP request that is not a gRPC call, and its response. HTTP/1.1 and HTTP/2 share this code, so both give the
 //! same answers.
 //!
-//! A request to the JSON gateway becomes a call. The driver answers all others.
+//! A request to the JSON gateway becomes a call. The driver answers all other requests.
 
 use crate::{
     browsers::{self, Names},
@@ -18,10 +18,10 @@ use iosdb_core::service::Access;
 use serde_json::json;
 use std::collections::VecDeque;
 
-/// Largest body of a request. In JSON, messages take a third more than [`crate::transport::MESSAGE_MAX`].
+/// Largest body of a request. In JSON, a message can be a third larger than [`crate::transport::MESSAGE_MAX`].
 pub(crate) const BODY_MAX: usize = 3 << 20;
-/// Largest body of a request at the monitoring address. No page needs a body, but a small one is accepted so that a
-/// misdirected call can be told where to go.
+/// Largest body of a request at the monitoring address. No request there needs a body, but a small body is accepted, so
+/// that a misdirected call gets an error that names the right address.
 pub(crate) const MONITORING_BODY_MAX: usize = 1 << 10;
 /// Largest reply that is translated to JSON. Translating takes much longer than sending, and blocks all other clients.
 const REPLY_MAX: usize = 16 << 20;
@@ -49,8 +49,8 @@ pub(crate) struct Exchange {
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
     pub is_complete: bool,
-    /// The length of the body, if it is known in advance. Streams have none, so that each line is sent as its own
-    /// chunk.
+    /// The length of the body, if it is known in advance. It is `None` for a stream, so that each line is sent as its
+    /// own chunk.
     pub length: Option<usize>,
     /// The method being called, and the buffered reply if the method is unary.
     call: Option<(&'static Method, Bytes)>,

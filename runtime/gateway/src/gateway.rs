@@ -1,4 +1,4 @@
-//! Joins connections, calls and services, and accounts for their memory.
+//! Ties connections, calls and services together, and accounts for their memory.
 
 use crate::{
     browsers::Names,
@@ -55,7 +55,7 @@ pub struct HttpRequest {
 
 /// Serves the clients of etcd at one member.
 ///
-/// Its driver calls [`Gateway::turn`] whenever it has delivered something, and at [`Gateway::deadline`]. Then the
+/// The driver calls [`Gateway::turn`] after passing any input to the gateway, and at [`Gateway::deadline`]. Then the
 /// driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
 /// [`Gateway::take_unsent`] names.
 pub struct Gateway {
@@ -65,7 +65,7 @@ pub struct Gateway {
     /// Connections that may have pending work.
     active: BTreeSet<ConnectionId>,
     unsent: BTreeSet<ConnectionId>,
-    /// Connections with compressed messages, and the next one in round-robin order.
+    /// Connections with compressed messages. The next field is the round-robin position among them.
     compressed: BTreeSet<ConnectionId>,
     decompress_next: ConnectionId,
     /// The sum of [`Connection::memory`].
@@ -79,14 +79,14 @@ pub struct Gateway {
     outcomes: Vec<(HttpRequestId, Outcome)>,
     /// Requests that have no response yet, whether or not the driver has taken them.
     unanswered: BTreeSet<StreamId>,
-    /// Number of calls and unanswered requests of each connection that has any.
+    /// The number of calls and unanswered requests, by connection. Connections without any are not listed.
     busy: BTreeMap<ConnectionId, usize>,
     responses: BTreeMap<u16, u64>,
     refused_calls: u64,
 }
 
 impl Gateway {
-    /// `scheme` is that of the members' URLs: `http` or `https`. `seed` seeds the jitter of retries.
+    /// `scheme` is the scheme of the members' URLs: `http` or `https`. `seed` seeds the jitter of retries.
     pub fn new(scheme: &'static str, limits: Limits, seed: u64) -> Self {
         Self {
             limits,
@@ -284,8 +284,8 @@ impl Gateway {
         }
     }
 
-    /// Executes a request of the service that the driver needs for its answer to `id`. [`Gateway::take_outcomes`]
-    /// returns its outcome after a later turn, at `deadline` at the latest.
+    /// Executes a request to the replicated service, so that the driver can answer the HTTP request `id`.
+    /// [`Gateway::take_outcomes`] returns its outcome after a later turn, at `deadline` at the latest.
     pub fn execute(
         &mut self,
         now: Time,
@@ -404,8 +404,8 @@ impl Gateway {
     fn advance(&mut self, now: Time, number: ConnectionId) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let mut events = Vec::new();
-        // Do not answer the preface while starting: a gRPC client would then send calls here, and it does not retry a
-        // refused write.
+        // Do not answer the preface while starting: a gRPC client would then send calls here, and such a client does
+        // not retry a refused write.
         let is_early = connection.begins_http2() && !self.calls.has_member() && connection.scope != Scope::Monitoring;
         let result =
             if is_early { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
@@ -423,7 +423,7 @@ impl Gateway {
         }
     }
 
-    /// Closes a connection, after its last output.
+    /// Closes a connection once its remaining output is sent.
     fn close(&mut self, connection: ConnectionId, why: String) {
         self.closed.push((connection, why));
         self.cancel_all(connection);

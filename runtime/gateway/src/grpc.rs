@@ -4,7 +4,7 @@ use crate::error::{self, Code, Error};
 use flate2::bufread::GzDecoder;
 use std::io::Read;
 
-/// Bytes before each message: a flag, and the length.
+/// The size in bytes of the prefix before each message: a compression flag, and the length.
 pub(crate) const PREFIX: usize = 5;
 
 pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX] {
@@ -13,7 +13,8 @@ pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX] {
     [0, a, b, c, d]
 }
 
-/// The length of the first message in `data` with its prefix, once the prefix has arrived. `limit` is the size limit.
+/// The length of the first message in `data` with its prefix, once the prefix has arrived. Fails if the message has
+/// more than `limit` bytes.
 pub(crate) fn message_length(data: &[u8], limit: usize) -> Result<Option<usize>, Error> {
     let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX>() else { return Ok(None) };
     let length = u32::from_be_bytes(*length) as usize;
@@ -44,7 +45,7 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
     }
 }
 
-/// Encodes everything but printable ASCII, as gRPC does in the text of an error.
+/// Percent-encodes everything except printable ASCII, as gRPC does in the text of an error.
 pub(crate) fn percent_encoded(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
@@ -56,7 +57,7 @@ pub(crate) fn percent_encoded(text: &str) -> String {
     encoded
 }
 
-/// Decodes percent-encoding, also that of a URL; `None` if it is invalid.
+/// Decodes percent-encoded text, from gRPC or from a URL. Returns `None` if the encoding is invalid.
 pub fn percent_decoded(text: &str) -> Option<Vec<u8>> {
     let mut decoded = Vec::with_capacity(text.len());
     let mut bytes = text.bytes();

@@ -35,7 +35,7 @@ use std::{
 };
 
 const HEAD_MAX: usize = 16 << 10;
-/// Longest pause between two requests.
+/// How long a connection may be idle between two requests.
 const IDLE_TIMEOUT: Span = Span::secs(60);
 
 /// The request that is being served, and its response.
@@ -43,7 +43,7 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 struct CurrentRequest {
     /// Number of requests so far.
     number: u32,
-    /// Size of the head of a request that is still arriving. The next field holds its body so far.
+    /// The size in bytes of the request's head, while its body is still arriving. The next field holds the body so far.
     head_bytes: usize,
     body: Vec<u8>,
     /// A complete request that waits to be served.
@@ -206,7 +206,7 @@ impl Http1Connection {
         exchange.serve(*number, request, &self.names, events);
     }
 
-    /// The exchange of a request, unless a later request has begun.
+    /// The exchange of the request with the number `stream`, or `None` if a later request has begun.
     fn exchange(&self, stream: u32) -> Option<RefMut<'_, Exchange>> {
         let current = self.current.borrow_mut();
         (current.number == stream).then(|| RefMut::map(current, |current| &mut current.exchange))

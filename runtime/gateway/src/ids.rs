@@ -1,4 +1,4 @@
-//! The identifiers of calls, streams and requests. A connection has the core's [`ConnectionId`].
+//! The identifiers of calls, streams and requests. Connections are identified by [`ConnectionId`], from `core/`.
 
 use iosdb_core::ConnectionId;
 use std::ops::RangeInclusive;

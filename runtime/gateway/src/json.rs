@@ -1,9 +1,9 @@
 //! The JSON gateway of etcd: the path of each method, and the JSON form of the messages.
 //!
 //! Both come from the definitions in `runtime/gateway/proto`, where each method has a `google.api.http` rule. As in
-//! etcd, answers have the field names of the definitions, 64-bit integers as strings, bytes in base64, and no fields
-//! with their default value. Requests may also have integers as JSON numbers, and field names in camelCase; unknown
-//! fields are ignored.
+//! etcd, answers use the field names of the definitions, write 64-bit integers as strings and bytes in base64, and omit
+//! fields that have their default value. Requests may also have integers as JSON numbers, and field names in camelCase;
+//! unknown fields are ignored.
 
 use crate::error::{self, Code, Error};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_fi
 /// A method that can be called by JSON.
 #[derive(Debug)]
 pub(crate) struct Method {
-    /// The path of its requests over gRPC.
+    /// The method's path in gRPC.
     pub path: String,
     /// The method is server-streaming: the response has one line for each message.
     pub is_server_streaming: bool,
@@ -52,7 +52,7 @@ fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     [rule].into_iter().chain(more).filter_map(path).filter(|path| !path.is_empty()).collect()
 }
 
-/// The method at a path, if the path belongs to the JSON gateway at all.
+/// Looks up the method at a path. Returns `None` if the path is outside the JSON gateway.
 pub(crate) fn find(uri: &Uri) -> Option<Result<&'static Method, Error>> {
     let path = uri.path();
     let old = OLD_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)).map(|rest| format!("/v3/{rest}"));

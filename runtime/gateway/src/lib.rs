@@ -21,7 +21,7 @@
 //! # }
 //! ```
 //!
-//! A call passes four layers:
+//! A call passes through four layers:
 //! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over [HTTP/2](http2),
 //!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). The libraries behind them, `h2` and `hyper`, need no
 //!   socket and no async runtime either.

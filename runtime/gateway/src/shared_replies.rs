@@ -1,8 +1,8 @@
 //! Long replies that differ only in their headers share their memory until they are sent.
 //!
 //! Many clients often read or watch the same long value, and some read their replies slowly or never. A copy for each
-//! would need new memory from the system. The system zeroes that memory first, and a virtual machine may have to get it
-//! from its host. That takes milliseconds, in which no client is served.
+//! client would need new memory from the system. The system zeroes that memory first, and a virtual machine may have to
+//! get it from its host. That takes milliseconds, during which no client is served.
 //!
 //! Sharing affects only speed: the limits count each reply in full.
 
@@ -12,13 +12,15 @@ use std::{
     sync::{Arc, Weak},
 };
 
-/// Shorter replies fit into the first window of HTTP/2's flow control, so they rarely wait.
+/// The minimum size in bytes of a shared reply. Shorter replies fit into HTTP/2's initial flow control window, so they
+/// rarely wait.
 const SHARED_MIN: usize = 64 << 10;
 /// Maximum number of different replies in the cache.
 const CACHED_MAX: usize = 64;
-/// Length of the prefix that selects the one candidate for a full comparison. It holds the first key and its revisions.
+/// Replies are first compared by a prefix of this many bytes, and only one match is then compared in full. The prefix
+/// holds the first key and its revisions.
 const PREFIX_LENGTH: usize = 512;
-/// The tag of field 1 in protocol buffers, which is the header in replies of etcd.
+/// The protobuf tag of field 1. In etcd's replies, that field is the header.
 const HEADER_TAG: u8 = 0x0a;
 
 /// The bodies of recent long replies, oldest first. They are freed as soon as no connection needs them.

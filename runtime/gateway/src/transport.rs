@@ -1,7 +1,8 @@
 //! The common part of all protocols that a connection may speak.
 //!
-//! A library reads from and writes to a [`Pipe`], a pair of buffers. After received bytes, after new replies, and when
-//! the socket has taken data, [`Protocol::advance`] polls the library until it makes no more progress.
+//! An HTTP library (`h2` or `hyper`) reads from and writes to a [`Pipe`], a pair of buffers. Whenever bytes arrive,
+//! replies are queued, or the socket accepts data, [`Protocol::advance`] polls the library until it makes no more
+//! progress.
 
 use crate::{error::Error, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
@@ -72,7 +73,7 @@ pub(crate) type Closed = String;
 
 /// The protocol of a connection as a state machine over bytes. Each call of a client has a stream of its own.
 pub(crate) trait Protocol {
-    /// Takes received bytes, for the next [`Protocol::advance`].
+    /// Buffers received bytes for the next [`Protocol::advance`].
     fn receive(&mut self, bytes: &[u8]);
 
     /// The buffers between the connection and its library.

@@ -8,7 +8,7 @@ const FILES: [&str; 4] = [
     "etcd/server/etcdserver/api/v3election/v3electionpb/v3election.proto",
     "etcd/server/etcdserver/api/v3lock/v3lockpb/v3lock.proto",
 ];
-/// Other packages only have annotations.
+/// The packages for which code is generated. The other packages contain only annotations.
 const PACKAGES: [&str; 5] = ["authpb", "etcdserverpb", "mvccpb", "v3electionpb", "v3lockpb"];
 
 fn header(package: &str) -> String {
@@ -16,7 +16,7 @@ fn header(package: &str) -> String {
 }
 
 #[test]
-fn the_messages_are_those_of_their_definitions() {
+fn generated_messages_match_their_definitions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut compiler = protox::Compiler::new([root.join("proto")]).expect("the folder exists");
     compiler.include_imports(true).open_files(FILES).expect("the definitions are valid");

@@ -49,7 +49,7 @@ pub fn process_processor_time() -> Span {
     Span(read_ns(ClockId::ProcessCPUTime))
 }
 
-/// Wall-clock time in nanoseconds since 1970. It may be set back, so it is only for display, and for the first
+/// Wall-clock time in nanoseconds since 1970. It can jump backwards, so it is only for display, and for the first
 /// revision of a restored cluster.
 pub fn unix_ns() -> u64 {
     read_ns(ClockId::Realtime)

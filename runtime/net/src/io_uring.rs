@@ -6,7 +6,7 @@
 //! call returns.
 //!
 //! This needs Linux 6.1 or later, and many containers forbid it. So it is optional: after a batch, each connection
-//! still runs its ordinary read or write code, which first uses the result of the batched transfer if there was one.
+//! still runs its ordinary read or write code, which starts with the result of the batched transfer if there was one.
 
 #![expect(unsafe_code, reason = "the kernel gets pointers to buffers and uses them until it reports completion")]
 
@@ -34,7 +34,7 @@ pub struct IoBatch {
     min: usize,
     /// The transfers of the current call.
     list: Vec<Entry>,
-    /// For each connection of the last call, the kernel's result.
+    /// The kernel's result for each connection of the last batch.
     results: Vec<Option<i32>>,
     /// Receive buffers: [`RECEIVE_MAX`] bytes for each connection of the largest batch so far.
     buffer: Vec<u8>,
@@ -66,8 +66,8 @@ impl IoBatch {
         Self { min, list: Vec::new(), results: Vec::new(), buffer: Vec::new() }
     }
 
-    /// Sends one piece of data on each of up to [`BATCH_MAX`] connections; `None` skips one. [`IoBatch::sent`] has the
-    /// results.
+    /// Sends one piece of data on each of up to [`BATCH_MAX`] connections. A `None` item skips a connection.
+    /// [`IoBatch::sent`] returns the results.
     pub fn send<'p>(&mut self, pieces: impl ExactSizeIterator<Item = Option<(BorrowedFd<'p>, &'p [u8])>>) {
         let flags = (SendFlags::DONTWAIT | SendFlags::NOSIGNAL).bits() as i32;
         if !self.begin(pieces.len()) {
@@ -91,7 +91,8 @@ impl IoBatch {
         Some(usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result)))
     }
 
-    /// Receives on up to [`BATCH_MAX`] connections; `None` skips one. [`IoBatch::received`] has the results.
+    /// Receives on up to [`BATCH_MAX`] connections. A `None` item skips a connection. [`IoBatch::received`] returns the
+    /// results.
     pub fn receive<'s>(&mut self, sockets: impl ExactSizeIterator<Item = Option<BorrowedFd<'s>>>) {
         let flags = RecvFlags::DONTWAIT.bits() as i32;
         if !self.begin(sockets.len()) {
@@ -123,7 +124,7 @@ impl IoBatch {
         count >= self.min && RING.try_with(|ring| ring.borrow().may_be_available()).unwrap_or(false)
     }
 
-    /// Performs the listed transfers, if there are enough.
+    /// Performs the listed transfers, if there are at least `min` of them.
     ///
     /// # Safety
     /// As for [`Ring::perform`].

@@ -1,4 +1,5 @@
-//! The connection layer of Ios: the sockets below links between members, native clients, HTTP and gRPC.
+//! The connection layer of Ios: the sockets that carry links between members, the native client protocol, HTTP and
+//! gRPC.
 //!
 //! A [`Listener`] accepts connections. Each is a [`Pipe`]: a non-blocking socket with a send queue, and with TLS if the
 //! feature `tls` is on. There is no thread and no async runtime; the owner polls with `mio`.

@@ -1,7 +1,7 @@
 //! Listening sockets. They are bound early, so that a port in use is reported at once, and start to listen late, so
 //! that a port accepts connections only when it can answer them.
 //!
-//! An orchestrator may publish a member's own name, or configure its address, only after the process has started. So
+//! An orchestrator might publish a member's own name, or configure its address, only after the process has started. So
 //! binding waits until the name resolves and the address exists.
 
 use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certificates};
@@ -23,7 +23,7 @@ use std::{
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
-/// Pause after the system refused to accept a connection, usually for lack of file descriptors.
+/// How long to pause after the system has refused to accept a connection, usually for lack of file descriptors.
 const ACCEPT_BACKOFF: Span = Span::millis(100);
 /// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
@@ -137,7 +137,7 @@ impl Listener {
         self.socket.local_addr()
     }
 
-    /// Makes a poll report events for [`Listener::ready`].
+    /// Registers the socket with a poll. Pass the poll's events to [`Listener::ready`].
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.socket, token, Interest::READABLE)
     }

@@ -1,7 +1,8 @@
 //! A rate limit for log lines about events that may happen thousands of times a second, such as refused connections.
 //!
-//! The first events are logged, then one per interval, with exponential backoff up to an hour, and each line says how
-//! many events were suppressed before it. After [`RESET_AFTER`] without an event the limit resets.
+//! The first events are all logged. After that, one event is logged per interval, and the interval doubles up to an
+//! hour. Each line says how many events were suppressed before it. After [`RESET_AFTER`] without an event the limit
+//! resets.
 
 use iosdb_core::{Span, Time};
 
@@ -25,8 +26,8 @@ pub struct LogLimiter {
 }
 
 impl LogLimiter {
-    /// A limiter that logs the first `burst` events at once. This is for events that differ from each other, such
-    /// as the steps of an election.
+    /// A limiter that logs the first `burst` events without any limit. This is for events that differ from each other,
+    /// such as the steps of an election.
     pub fn with_burst(burst: u32) -> Self {
         Self { burst, ..Self::default() }
     }

@@ -1,5 +1,5 @@
-//! Name resolution, repeated for every attempt to connect: an orchestrator may give a moved member a new address, and
-//! only its name stays.
+//! Name resolution, repeated for every attempt to connect: an orchestrator may give a moved member a new address, while
+//! its name stays the same.
 //!
 //! Resolving may take minutes if no name server answers. So every lookup has a thread of its own, and delays only the
 //! connections that need that name.

@@ -52,7 +52,7 @@ pub enum PipeError {
     Closed,
     /// A system call failed.
     Io(io::Error),
-    /// The other end has violated TLS. The send queue has an alert for it.
+    /// The other end has violated the TLS protocol. The send queue holds a TLS alert to tell it so.
     Tls(String),
 }
 
@@ -85,12 +85,12 @@ impl Pipe {
         self.tls.as_deref_mut()
     }
 
-    /// Makes a poll report events for [`Pipe::ready`].
+    /// Registers the socket with a poll. Pass the poll's events to [`Pipe::ready`].
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.socket, token, Interest::READABLE | Interest::WRITABLE)
     }
 
-    /// The socket below TLS and the send queue.
+    /// The raw socket. Using it bypasses TLS and the send queue.
     pub fn socket(&mut self) -> &mut TcpStream {
         &mut self.socket
     }
@@ -186,8 +186,8 @@ impl Pipe {
         self.readable.then(|| self.socket.as_fd())
     }
 
-    /// Passes available data to `each`, until about `share` bytes are read, and subtracts them from `share`. `batched`,
-    /// the data from an io_uring batch, is passed first; the rest is read through `scratch`.
+    /// Passes available data to `each`, until about `share` bytes are read, and subtracts the bytes read from `share`.
+    /// `batched`, the data from an io_uring batch, is passed first; the rest is read through `scratch`.
     pub fn read_share<E: From<PipeError>>(
         &mut self,
         batched: Option<BatchRead<'_>>,
@@ -307,7 +307,8 @@ impl Pipe {
         Ok(())
     }
 
-    /// Writes once. A single piece, as most answers are, is cheaper to write without a vector.
+    /// Makes one write system call. Most answers are a single piece, which is cheaper to send with a plain write than
+    /// with a vectored one.
     fn write(&mut self) -> io::Result<usize> {
         if self.queue.is_empty() {
             return self.socket.write(&self.small);

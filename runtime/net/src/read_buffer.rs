@@ -6,7 +6,8 @@ use iosdb_core::wire::SmallPayloads;
 const SCRATCH: usize = 64 << 10;
 
 /// One thread reads one connection after the other through `scratch`. Short payloads are copied to `payloads`, long
-/// ones get memory of their own. One buffer for all connections stays in the processor's cache; many would not.
+/// ones get memory of their own. One buffer for all connections stays in the processor's cache; a buffer for each
+/// connection would not.
 #[derive(Debug)]
 pub struct ReadBuffer {
     pub scratch: Vec<u8>,

@@ -86,8 +86,8 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `each`, reading at most this connection's share of one loop iteration. `batched`
-    /// is what an io_uring batch has read.
+    /// Passes each received message to `each`, reading no more bytes than one connection may read per loop iteration.
+    /// `batched` is what an io_uring batch has read.
     pub fn read(
         &mut self,
         batched: Option<BatchRead<'_>>,

@@ -2,8 +2,8 @@
 //!
 //! The timeout of a poll is rounded up to whole milliseconds, which is longer than a request takes and than the
 //! adaptive batching delay. That timeout also makes the system set a timer for every wait, and cancel it again when
-//! something else ends the wait, as it nearly always does. So this timer stays set across waits until it fires. It may
-//! then fire before the current deadline; it is set again for the next wait.
+//! something else ends the wait, as it nearly always does. So this timer stays set across waits until it fires. As a
+//! result it can fire before the current deadline, and is then set again for the next wait.
 
 use crate::clock::until;
 use iosdb_core::Time;
@@ -21,7 +21,7 @@ pub struct Timer {
 
 impl Timer {
     /// The timeout to pass to a poll that should end at `deadline`. `now` is a fresh reading of
-    /// [`crate::clock::Clock`]. The poll may return earlier, with no event but this timer's.
+    /// [`crate::clock::Clock`]. This timer can also end the poll before `deadline`.
     pub fn timeout(&mut self, now: Time, deadline: Option<Time>) -> Option<Duration> {
         let deadline = deadline?;
         let left = until(now, deadline);
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(timer.timeout(now, Some(now)), Some(Duration::ZERO));
     }
 
-    /// A busy machine may be late now and then, but hardly twenty times in a row.
+    /// The test uses the shortest of twenty waits, because a busy machine is late now and then.
     #[test]
     #[cfg(target_os = "linux")]
     fn the_timer_fires_within_a_millisecond_and_can_be_reused() {

@@ -13,7 +13,7 @@ pub(super) enum Protocol {
     /// The TLS handshake is under way, or the client has sent nothing yet. Holds the bytes of the first read.
     Unknown(Vec<u8>),
     Native(Native),
-    /// HTTP/1.1 or HTTP/2, which includes gRPC. The gateway has the state.
+    /// HTTP/1.1 or HTTP/2, which includes gRPC. The gateway holds the protocol's state.
     Http {
         /// The gateway takes no more input until the client has read a response.
         is_paused: bool,
@@ -48,7 +48,8 @@ pub(super) struct Connection {
     /// Whether the connection is listed in `Clients::readable`. The next field says the same for `Clients::unsent`.
     pub(super) is_readable: bool,
     pub(super) is_unsent: bool,
-    /// The bytes charged to the memory budget for this connection, and the part of them charged as unidentified.
+    /// The bytes charged to the memory budget for this connection, and how many of them count toward the limit for
+    /// unidentified connections.
     pub(super) charged: (usize, usize),
 }
 
@@ -112,7 +113,7 @@ impl Connection {
         self.pipe.queued() > HIGH_WATER || matches!(self.protocol, Protocol::Http { is_paused: true })
     }
 
-    /// Whether there may be data to read, and no backpressure forbids it.
+    /// Whether there may be data to read, and backpressure does not prevent reading.
     pub(super) fn may_read(&self) -> bool {
         self.pipe.is_readable() && !self.is_at_eof && !self.has_backpressure()
     }

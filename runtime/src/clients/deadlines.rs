@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_setting_counts_and_the_earliest_deadline_is_due_first() {
+    fn a_new_deadline_replaces_the_old_one_and_the_earliest_is_due_first() {
         let mut deadlines = Deadlines::default();
         for (connection, at) in [(1, Some(30)), (2, Some(20)), (1, Some(10)), (3, Some(5)), (3, None), (4, None)] {
             deadlines.set(ConnectionId(connection), at.map(Time));

@@ -5,8 +5,8 @@
 //!                                      +--> gateway: HTTP/1.1, HTTP/2 --+--> etcd ---+
 //!                                                                       +--> router -+
 //! ```
-//! The [`table`] has all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The methods
-//! in this file are the interface for the event loop, and pass only the values of the [seam](crate::seam).
+//! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
+//! methods in this file are the interface for the event loop, and pass only the values of the [seam](crate::seam).
 //!
 //! Peers are served first in every loop iteration. To keep iterations short, each iteration accepts, [reads](receive)
 //! and closes a limited number of clients.
@@ -41,7 +41,8 @@ use mio::event::Event;
 use std::{collections::VecDeque, io};
 use table::Table;
 
-/// Number of failed handshakes that are logged before rate limiting begins. They may come from different clients.
+/// Number of failed handshakes that are logged before rate limiting begins. Several are logged, because they might come
+/// from different clients.
 const HANDSHAKES_LOGGED: u32 = 10;
 
 pub(crate) struct Clients {
@@ -65,7 +66,7 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// The client side of a node that is not open yet. It has no listeners.
+    /// Creates the client side, without listeners, for a node that is not open yet.
     pub(crate) fn new(limits: ClientLimits, gateway: Gateway, router: Router, metrics: &Registry) -> Self {
         let help = "Failed TLS handshakes. The log has the client and the reason";
         Self {
@@ -86,14 +87,14 @@ impl Clients {
         }
     }
 
-    /// Also accepts connections from `listener`, for the requests in `scope`.
+    /// Adds a listener. Its connections are allowed to make the requests in `scope`.
     pub(crate) fn listen(&mut self, mut listener: Listener, scope: Scope, poll: &mio::Registry) -> io::Result<()> {
         listener.register(poll, Source::ClientListener.token())?;
         self.listeners.push((listener, scope));
         Ok(())
     }
 
-    /// From now on the node takes requests.
+    /// Starts passing requests to the node.
     pub(crate) fn open(&mut self) {
         self.is_open = true;
     }
@@ -143,7 +144,7 @@ impl Clients {
         self.gateway.take_inputs(inputs);
     }
 
-    /// Replaces [`Clients::serve`] until the node is open.
+    /// Call this instead of [`Clients::serve`] until the node is open.
     pub(crate) fn serve_without_node(&mut self, now: Time) {
         while self.gateway.is_active() {
             self.gateway.turn_without_member(now);
@@ -211,7 +212,7 @@ impl Clients {
         self.listeners.iter().find_map(|(listener, _)| Some(listener.certificates()?.status()))
     }
 
-    /// Closes a connection after its queued output.
+    /// Closes a connection once its queued output is sent.
     fn close_gracefully(&mut self, now: Time, id: ConnectionId, why: &str, inputs: &mut VecDeque<Input>) {
         let Some(connection) = self.table.get_mut(id) else { return };
         tracing::debug!(connection = id.0, why, "sending the last response");

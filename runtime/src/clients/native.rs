@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Admission {
     All,
-    /// The connection is above the limit. Only status requests pass, so that a client can find another member, and an
-    /// operator can diagnose.
+    /// The connection exceeds the limit on connections. Only status requests pass, so that a client can find another
+    /// member, and an operator can diagnose the overload.
     StatusOnly,
     /// The node is not open yet.
     Nothing,
@@ -22,11 +22,11 @@ pub(super) enum Admission {
 #[derive(Default)]
 pub(super) struct Native {
     reader: FrameReader<ClientRequest>,
-    /// A complete request has arrived while all requests were admitted.
+    /// A complete request has arrived at a time when the admission was `All`.
     pub(super) is_identified: bool,
     /// The node has received a request on this connection, and so must be told when it closes.
     pub(super) is_known_to_node: bool,
-    /// The node knows of backpressure on this connection.
+    /// The node has been told that this connection is under backpressure.
     is_reported_full: bool,
     /// When the current uninterrupted flow of request data began, or when the client last got a progress report.
     uploading_since: Option<Time>,
@@ -35,7 +35,7 @@ pub(super) struct Native {
 }
 
 impl Native {
-    /// Appends the requests that `bytes` complete to `inputs`.
+    /// Decodes `bytes`, and appends each complete request to `inputs`.
     #[inline]
     pub(super) fn receive(
         &mut self,
@@ -92,8 +92,8 @@ impl Native {
     }
 }
 
-/// Whether a request only asks for status. Inquiries count as such, because the client would mistake a refused inquiry
-/// for the refusal of a later attempt.
+/// Whether a request only asks for status. An inquiry about a pending request counts as a status request, because the
+/// client would mistake a refused inquiry for the refusal of a later attempt.
 fn asks_for_status(request: &ClientRequest) -> bool {
     matches!(
         request.body,
@@ -101,7 +101,7 @@ fn asks_for_status(request: &ClientRequest) -> bool {
     )
 }
 
-/// The refusal that replaces the response to a read if the response exceeds the frame limit. An executed write can no
+/// The refusal to send instead of a read response that exceeds the frame limit. An executed write can no
 /// longer be refused: its client reports an unknown outcome.
 pub(super) fn refusal_for(response: &ClientResponse, error: FrameError) -> Option<ClientResponse> {
     match (response, error) {

@@ -19,8 +19,8 @@ const READ_PER_TURN: usize = 1 << 20;
 const DEADLINES_PER_TURN: usize = 64;
 
 impl Clients {
-    /// Takes everything that has arrived. Native requests are appended to `inputs`; the others wait for
-    /// [`Clients::serve`].
+    /// Accepts connections, handles timeouts, and reads. Native requests are appended to `inputs`; HTTP and gRPC
+    /// requests wait for [`Clients::serve`].
     pub(crate) fn receive(&mut self, now: Time, poll: &Registry, inputs: &mut VecDeque<Input>) {
         self.accept(now, poll, inputs);
         for _ in 0..DEADLINES_PER_TURN {
@@ -56,7 +56,7 @@ impl Clients {
         }
     }
 
-    /// Reads from connections round-robin, until this iteration's share is used up.
+    /// Reads from connections round-robin, until this iteration's read budget is used up.
     fn read_all(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let (mut share, mut left, mut late) = (READ_PER_TURN, self.readable.len(), Vec::new());
         while left > 0 && share > 0 {
@@ -126,7 +126,8 @@ impl Clients {
         Ok(self.table.charge(id)?)
     }
 
-    /// Passes the available bytes of a connection to its protocol, and subtracts them from `share`.
+    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `share`, the
+    /// remaining read budget.
     fn read_socket(
         &mut self,
         now: Time,

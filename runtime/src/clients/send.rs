@@ -106,7 +106,7 @@ impl Clients {
             Protocol::Native(native) => native.report_flow(id, is_full, inputs),
             Protocol::Http { is_paused } => {
                 *is_paused = !self.gateway.takes_input(id);
-                // A call may wait for ever, and then nothing else would show that its client is gone.
+                // Reading is paused, and a call can wait for ever. So only this check notices that the client is gone.
                 if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
                     return Err("closed by the client".to_owned());
                 }

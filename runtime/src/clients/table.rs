@@ -2,13 +2,14 @@
 //! protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
-//! none, it is a *surplus* connection: it may ask for status, health and metrics, all else is refused as overloaded,
-//! and it is closed soon. So probes and operators are answered under any load. The `metrics` address may be open to
-//! hosts that are not trusted, so its connections are surplus beyond a small share, and are the first to be closed when
-//! memory is short.
+//! none, it is a *surplus* connection: it may ask for status, health and metrics, all other requests are refused as
+//! overloaded, and it is closed soon. So probes and operators are answered under any load. Untrusted hosts might reach
+//! the `metrics` address. So that address gets only a small share of the limit, and its further connections are
+//! surplus. Its connections are also the first to be closed when memory is short.
 //!
-//! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`].
-//! Afterwards a native one may be silent for [`ClientLimits::idle`]. The gateway has the timeouts of HTTP.
+//! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
+//! that, a native connection is allowed to be silent for [`ClientLimits::idle`]. The gateway sets the timeouts of HTTP
+//! connections.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
 //! arrive; at [`QUEUE_MAX`] its connection is closed. All connections together hold at most [`ClientLimits::memory`]
@@ -32,7 +33,7 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of connections above the limit. A further one replaces the oldest.
+/// Maximum number of connections above the limit. When another arrives, the oldest of them is closed.
 pub(crate) const SURPLUS_MAX: usize = 64;
 /// The share of the `metrics` address in the limit on connections: an eighth, and at most this number.
 const MONITORING_MAX: usize = 64;
@@ -42,8 +43,8 @@ const EVICT_AFTER: Span = Span::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
 const SEARCH_INTERVAL: Span = Span::millis(100);
 
-/// The timeout of the first request, and the lifetime of a surplus connection. A TLS handshake gets the same time in
-/// addition.
+/// The timeout of the first request, and the lifetime of a surplus connection. With TLS this time is doubled, to allow
+/// for the handshake.
 const IDENTIFY_TIMEOUT: Span = Span::secs(5);
 /// An HTTP client must read some of its pending output within this time.
 const SEND_TIMEOUT: Span = Span::secs(30);
@@ -51,7 +52,7 @@ const SEND_TIMEOUT: Span = Span::secs(30);
 const CLOSE_TIMEOUT: Span = Span::secs(1);
 /// The system breaks a native connection if the client reads no data for this long, or answers no keepalive probe.
 const TCP_TIMEOUT: Duration = Duration::from_secs(120);
-/// Silence after which the system checks whether an HTTP client still exists.
+/// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
 const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Maximum bytes of unsent responses for one native client. A single response may be longer.
@@ -109,8 +110,8 @@ pub(super) struct Table {
     /// The result of the last search for connections to evict. The one that has been silent longest comes last.
     evictable: Vec<Reverse<(Time, ConnectionId)>>,
     next_search: Time,
-    /// When to check each connection next. A native connection may be checked before its timeout, because each request
-    /// extends the timeout.
+    /// When to check each connection next. For a native connection this can be earlier than its timeout, because each
+    /// request extends the timeout.
     deadlines: Deadlines,
     /// The sums of [`Connection::charged`].
     memory: usize,
@@ -168,7 +169,7 @@ impl Table {
 
     // ---- The number of connections.
 
-    /// The connection to close before another one is inserted.
+    /// Returns the connection, if any, that must be closed before a new one is inserted.
     pub(super) fn make_room(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
         if self.has_room() && self.has_share(scope) {
             return None;
@@ -203,8 +204,8 @@ impl Table {
             || self.monitoring < (self.limits.connections / MONITORING_PART).clamp(1, MONITORING_MAX)
     }
 
-    /// Finds the connection that has been idle longest. A native connection is never evicted: it may be silent while it
-    /// waits for a watch or a lock.
+    /// Finds the connection that has been idle longest. A native connection is never evicted: it might be silent
+    /// because it waits for a watch or a lock.
     fn longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))
@@ -222,7 +223,7 @@ impl Table {
         candidates.find(|id| self.connections.get(id.0).is_some_and(|connection| is_idle(*id, connection)))
     }
 
-    /// The id that [`Table::insert`] gives next.
+    /// The id that [`Table::insert`] will assign next.
     pub(super) fn next_id(&self) -> ConnectionId {
         ConnectionId(self.connections.next_key())
     }
@@ -249,7 +250,7 @@ impl Table {
         self.connections.insert(connection);
     }
 
-    /// The connection to close so that [`Table::promote`] succeeds.
+    /// Returns an idle connection to close, so that [`Table::promote`] succeeds for `id`.
     pub(super) fn make_room_for(
         &mut self,
         now: Time,

@@ -1,4 +1,5 @@
-//! The conditions in which a member refuses requests or cannot serve, and those that warn of such problems.
+//! The conditions in which a member refuses requests or cannot serve, and the conditions that warn of such problems in
+//! advance.
 //!
 //! Each condition is a function of the member's own [`Report`], and has one name everywhere: in the metric
 //! `ios_condition`, in the log ([`monitor`]), in the findings of `ios doctor`, in `deploy/alerts.yml` and in
@@ -13,7 +14,7 @@ use iosdb_core::{
     message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
 };
 
-/// Maximum number of log entries by which a member may lag. This is the size of the largest window.
+/// Maximum number of log entries by which a member may lag. This equals the largest possible window.
 pub const LAG_MAX: u64 = 4096;
 /// A disk slows all clients down if its p99 sync latency exceeds this.
 pub(crate) const SLOW_SYNC: Span = Span::millis(25);
@@ -25,7 +26,8 @@ const WARN_PERCENT: u64 = 80;
 const ELECTIONS_MAX: u64 = 5;
 /// A disk is nearly full if its free space is below both this many bytes and a tenth of its size.
 const DISK_FREE_MIN: u64 = 10 << 30;
-/// Seconds before the expiry of a certificate at which the warning begins, or a fifth of its lifetime if that is less.
+/// The warning begins this many seconds before a certificate expires, or a fifth of the certificate's lifetime before,
+/// if that is shorter.
 const EXPIRY_WARNING_SECONDS: u64 = 14 * 24 * 3600;
 
 /// A state of one member that an operator has to know of.
@@ -40,7 +42,7 @@ pub struct Condition {
 type Check = fn(&Report) -> Option<String>;
 
 impl Condition {
-    /// One sentence about the member, if it is in this condition.
+    /// Describes the problem in one sentence. Returns `None` if the member is not in this condition.
     pub fn describe(&self, report: &Report) -> Option<String> {
         (self.check)(report)
     }
@@ -215,7 +217,8 @@ fn many_elections(report: &Report) -> Option<String> {
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
 }
 
-/// Clients are sent to the address that the cluster has recorded, and the member's own file names another one.
+/// Clients are sent to the address that the cluster has recorded, but the member's configuration file names a different
+/// address.
 fn address_changed(report: &Report) -> Option<String> {
     let own = &report.launches.get(&report.status.node)?.client;
     let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != own)?;
@@ -304,7 +307,7 @@ fn file_limit_low(report: &Report) -> Option<String> {
 
 // ---- TLS.
 
-/// The member's certificate, and its time of day in seconds since 1970.
+/// The member's certificate, and the member's clock time in seconds since 1970.
 fn certificate(report: &Report) -> Option<(&Certificate, u64)> {
     Some((report.host.certificate.as_ref()?, report.host.unix_ns / 1_000_000_000))
 }

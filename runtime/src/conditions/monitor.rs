@@ -9,7 +9,8 @@ use iosdb_net::LogLimiter;
 use std::collections::VecDeque;
 
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// Number of checks for which a refusal counts as recent: they span a minute, so that each Prometheus scrape sees it.
+/// A refusal counts as recent for this many checks. They span a minute, so that every Prometheus scrape sees the
+/// refusal.
 const RECENT_CHECKS: usize = 60;
 /// How many times the start of one condition is logged before rate limiting begins.
 const LOG_BURST: u32 = 10;
@@ -20,7 +21,7 @@ pub(crate) struct Monitor {
     states: Vec<ConditionState>,
     /// The total refusal counts at the most recent checks, oldest first.
     refusals: VecDeque<Refusals>,
-    /// While writes wait: the applied index, and since when it has not changed.
+    /// The applied index, and the time since which it has not changed. `None` unless writes are pending.
     waiting: Option<(Index, Time)>,
 }
 
@@ -51,7 +52,7 @@ impl Monitor {
         }
     }
 
-    /// The refusals of the last minute, given those since the start.
+    /// The refusals of the last minute. `total` counts the refusals since the member started.
     pub(crate) fn recent(&self, total: Refusals) -> Refusals {
         let before = self.refusals[0];
         Refusals {

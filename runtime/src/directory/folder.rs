@@ -1,8 +1,8 @@
 //! An open handle to a data directory. Files are accessed relative to it, not by path.
 //!
-//! A path may lead to another directory later: after a deletion and new creation, or when another file system is
-//! mounted there. A process that used paths would then write into a foreign directory. The handle always leads to the
-//! directory that was locked, even if it is moved, and fails once it is deleted.
+//! A path can lead to a different directory later: after the directory is deleted and created again, or when another
+//! file system is mounted there. A process that used paths would then write into a foreign directory. The handle always
+//! leads to the directory that was locked, even if it is moved, and fails once it is deleted.
 
 use iosdb_core::FileId;
 use rustix::{

@@ -1,11 +1,11 @@
 //! Creates and formats a data directory in steps that tolerate a crash or power loss after any of them.
 //!
-//! The next attempt starts from the beginning and finds whatever the last one left. Three rules make that work:
+//! The next attempt starts from the beginning and finds whatever the previous attempt left. Three rules make that work:
 //! - Each step is idempotent.
 //! - The names of all directories are durable before an identity exists. A directory may exist although the sync of its
 //!   parent was interrupted, so the parents of existing directories are synced too.
-//! - The identity is written to a temporary file and renamed, so it appears atomically. With it the directory counts as
-//!   formatted.
+//! - The identity is written to a temporary file and renamed, so it appears atomically. Once it exists, the directory
+//!   counts as formatted.
 
 use super::{IDENTITY, LOG, SNAPSHOTS};
 use std::{

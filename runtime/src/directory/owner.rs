@@ -1,9 +1,9 @@
 //! The user to whom a data directory belongs.
 //!
 //! Files are created for their owner only, so a service cannot start with files that root has left in its directory.
-//! Therefore root may not run a member in the directory of another user. Commands that write once, such as a restore,
-//! are allowed, and hand their files over to that user. The user may be unable to run these commands, as is the case
-//! for a dynamic user of systemd.
+//! Therefore root is not allowed to run a member in the directory of another user. Commands that write once, such as a
+//! restore, are allowed for root, and hand their files over to that user. The reason is that the user might be unable
+//! to run them, for example if it is a dynamic user of systemd.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, file_named, formatting, unusable};
 use rustix::{
@@ -62,8 +62,8 @@ impl Owner {
         }
     }
 
-    /// The owner can replace files with symbolic links meanwhile. So this uses directory handles, and touches only the
-    /// names that a member creates.
+    /// Changes the owner of the files. Their owner could replace files with symbolic links while this runs. So this
+    /// uses directory handles, and touches only the names that a member creates.
     fn change_owner(self, data: &Path) -> io::Result<()> {
         let (user, group) = (Some(Uid::from_raw(self.user)), Some(Gid::from_raw(self.group)));
         let change = |directory: &OwnedFd, name: &str| chownat(directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);
@@ -106,7 +106,7 @@ fn list(above: impl AsFd, path: &Path, flags: OFlags) -> Result<(OwnedFd, Vec<St
     Ok((directory, names))
 }
 
-/// The path itself if it can be looked up, otherwise the nearest directory above it that can.
+/// Returns `path` with its metadata. If `path` cannot be looked up, returns its nearest accessible ancestor instead.
 fn nearest(path: &Path) -> Option<(PathBuf, Metadata)> {
     let path = std::path::absolute(path).ok()?;
     path.ancestors().find_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)))

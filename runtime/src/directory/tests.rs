@@ -159,7 +159,7 @@ fn formatting_continues_after_an_interruption_at_any_step() {
 }
 
 #[test]
-fn a_truncated_identity_does_not_count() {
+fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
     for name in [UNFINISHED, IDENTITY] {
         for length in [0, 1, 100, 4096, 4097, 3 * 4096, 6 * 4096 - 1] {
             let root = tempfile::tempdir().unwrap();

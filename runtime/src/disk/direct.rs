@@ -6,10 +6,10 @@
 //! *Why this damages no durable record.* A crash may leave any part of a write undone. A rewritten block contains every
 //! earlier byte unchanged. So wherever the rewrite is torn, between sectors or within one, the old bytes read the same;
 //! only new records can be torn, and those were not acknowledged. One risk remains: if power fails while a disk
-//! rewrites a sector, the sector may become unreadable, and old records with it. Recovery knows a damaged record by its
-//! id slot, a second copy of its header, and repairs it from peers. But the newest records have no id slots yet, unless
-//! `seal = "eager"`, and recovery treats them as torn. Writes through the page cache have the same risk, because they
-//! rewrite whole pages.
+//! rewrites a sector, the sector may become unreadable, together with the old records in it. Recovery recognizes a
+//! damaged record by its id slot, a second copy of its header, and repairs it from peers. But the newest records have
+//! no id slots yet, unless `seal = "eager"`, and recovery treats them as torn. Writes through the page cache have the
+//! same risk, because they rewrite whole pages.
 
 use crate::directory::Folder;
 use bytes::Bytes;
@@ -27,7 +27,8 @@ const PARTIAL_BLOCKS_MAX: usize = 2;
 #[derive(Debug)]
 pub(super) struct DirectFile {
     file: File,
-    /// The file's length when it was opened, rounded down to whole blocks. Data beyond it is not written here.
+    /// The file's length when it was opened, rounded down to whole blocks. Data beyond this length is written through
+    /// the page cache instead.
     length: u64,
     buffer: AlignedBuffer,
     /// Offset and content of the blocks in which the most recent runs of adjacent writes ended, newest last.
@@ -56,7 +57,7 @@ impl DirectFile {
     }
 
     /// Writes adjacent pieces. `cached` is the same file opened through the page cache, which usually holds the content
-    /// of the next block: the zeros that the file was created with, or what was read when it was reused.
+    /// of the next block: the zeros that the file was created with, or the data that was read when the file was reused.
     pub(super) fn write_run(&mut self, cached: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
         let (first, last) = (begin - begin % BLOCK as u64, end - end % BLOCK as u64);

@@ -26,20 +26,21 @@ use std::{
 /// [`PIECE_TIME_MAX`].
 const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 const PIECE_TIME_MAX: Span = Span::millis(25);
-/// The time limit for filling a file with zeros. Zeros make later syncs faster, because those need not change the
+/// The time limit for filling a file with zeros. Zeros make later syncs faster, because those syncs need not change the
 /// file's extents. A slower disk would gain little, and would make the log wait for its next segment. So after this
 /// time the rest of the file is only allocated.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 
 /// Zeros are written in pieces of this size. The page cache keeps the data of one call in one folio, and checks all
-/// blocks of a folio on every later write into it. With larger pieces, that took 2.5% of the time of a single put.
+/// blocks of a folio on every later write into it. With larger pieces, those checks took 2.5% of the time of a single
+/// put.
 const FOLIO: usize = 16 << 10;
 
 /// Maximum number of files kept open: the current segment, the identity, a snapshot and one more.
 const OPEN_MAX: usize = 4;
 
-/// The files of a data directory, opened for writing. Clones share the open files, and a thread takes a file out while
-/// it uses it. So several threads can work on different files.
+/// The files of a data directory, opened for writing. Clones share the open files, and a thread removes a file from the
+/// shared list while using it. So several threads can work on different files.
 #[derive(Clone, Debug)]
 pub struct Files {
     folder: Folder,
@@ -64,7 +65,7 @@ impl Files {
         Folder::open(root).map(|folder| Self::in_folder(folder, persistence, BTreeSet::new()))
     }
 
-    /// The files of a data directory in which `names` exist.
+    /// The files of a data directory. `names` lists the files that already exist.
     pub(super) fn in_folder(folder: Folder, persistence: Persistence, names: BTreeSet<FileId>) -> Self {
         Self { folder, persistence, health: Arc::new(DiskHealth::new(names)) }
     }
@@ -149,8 +150,8 @@ impl Files {
         let error_for_core = disk_error(error);
         match (error_for_core, action) {
             (DiskError::ReadOnly, _) => Err(Storage::ReadOnly),
-            // A file in use has its space allocated, but a copy-on-write file system may still need more to overwrite
-            // it.
+            // A file in use has its space allocated, but a copy-on-write file system might still need more space to
+            // overwrite the file.
             (DiskError::Full, DiskAction::Write { file: FileId::Identity | FileId::Segment(_), .. }) => {
                 Err(Storage::Full)
             }
@@ -189,13 +190,14 @@ impl Files {
     }
 
     fn fill(&self, id: FileId, size: u64, head: &[u8]) -> io::Result<()> {
-        // A file left by an earlier process under this name is overwritten in place. Its space is not released first,
-        // because another program might take it, and then the node could not start again on a full disk.
+        // A file left by an earlier process under this name is overwritten in place. The file's space is not released
+        // first, because another program might take that space, and then the node could not start again on a full disk.
         let mut file = self.folder.file(id, OFlags::WRONLY | OFlags::CREATE)?;
         if file.metadata()?.len() > size {
             file.set_len(size)?;
         }
-        // Synced here in every mode: making many small pieces durable one by one would take much longer.
+        // The file is opened without `O_DSYNC` and synced explicitly, because making many small pieces durable one by
+        // one would take much longer.
         file.write_all(head)?;
         let mut clock = Clock::default();
         self.write_zeros(&mut file, head.len() as u64..size, || clock.now())?;
@@ -224,8 +226,8 @@ impl Files {
     }
 
     /// Reuses a file under another name, with another head. Its blocks are already allocated and its pages cached, so
-    /// this is much cheaper than creating a file, except for reading it once. If it fails, the file gets its old name
-    /// back and the operation can be repeated.
+    /// this is much cheaper than creating a file, although the file is read once. If the operation fails, the file gets
+    /// its old name back and the operation can be repeated.
     ///
     /// A write that ends within a block keeps the rest of that block, which must therefore be readable. So a file with
     /// an unreadable part is not reused, but replaced by a new one.

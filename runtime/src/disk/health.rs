@@ -33,7 +33,7 @@ pub(super) struct HealthState {
     pub(super) names: BTreeSet<FileId>,
     /// Why all writes are blocked, according to the watcher thread.
     pub(super) blocked: Option<Storage>,
-    /// The cause of the failure, for each file with an operation that is being retried.
+    /// For each file whose operation is being retried, the reason why the operation failed.
     pub(super) refused: BTreeMap<FileId, Storage>,
     /// When an operation last failed for lack of space.
     pub(super) full_at: Option<Time>,

@@ -1,9 +1,10 @@
 //! Runs disk operations on background threads, so that the event loop never waits for the disk.
 //!
-//! Two worker threads perform one operation at a time and wake the event loop when it is done. One writes
-//! the journal, in group commits. The other creates and removes files and writes snapshots: filling a segment with
-//! zeros takes hundreds of times as long as a group commit, and acknowledgements must not wait for it. While an
-//! operation on a file is outstanding, the next one on that file goes to the same worker, so they stay in order.
+//! There are two worker threads. Each performs one operation at a time, and wakes the event loop when the operation is
+//! done. One writes the journal, in group commits. The other creates and removes files and writes snapshots: filling a
+//! segment with zeros takes hundreds of times as long as a group commit, and acknowledgements must not wait for it.
+//! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
+//! operations stay in order.
 //!
 //! Some errors are transient, such as a read-only file system or a lack of open files. A worker retries such an
 //! operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, transfers
@@ -77,7 +78,7 @@ struct Worker {
     /// The worker's job queue. Setting it to `None` ends the worker.
     jobs: Option<Sender<Job>>,
     thread: Option<JoinHandle<()>>,
-    /// When its current operation began, as the event loop saw it.
+    /// When the worker's current operation began, as seen by the event loop.
     busy_since: Option<Time>,
 }
 
@@ -141,8 +142,8 @@ impl Disk {
         let jobs = worker.jobs.as_ref().expect("workers end when the disk is dropped");
         jobs.send((op, action)).expect("a worker ends only after its sender");
         if name == WorkerName::Journal {
-            // The kernel may have scheduled the worker on this processor, although others are idle. Yielding lets it
-            // start the write before the loop executes a large batch.
+            // The kernel may have scheduled the worker on this processor, although others are idle. Yielding lets the
+            // worker start the write before the loop executes a large batch.
             std::thread::yield_now();
         }
     }

@@ -10,8 +10,8 @@ pub enum Persistence {
     /// full length from the start.
     #[default]
     Dsync,
-    /// Files opened with `O_DSYNC`, so that every write returns when it is durable. This saves a system call, but a
-    /// group commit that writes in two places waits for the disk twice.
+    /// Files opened with `O_DSYNC`, so that every write returns only when its data is durable. This saves a system
+    /// call, but a group commit that writes in two places waits for the disk twice.
     Odsync,
     /// Whole blocks written with `O_DIRECT`, bypassing the page cache, then `fdatasync` to flush the disk's own cache.
     /// Where the file system refuses `O_DIRECT`, this behaves like [`Persistence::Dsync`].
@@ -34,8 +34,8 @@ impl Persistence {
         named.expect("every one has a name").0
     }
 
-    /// The current name for a mode that only earlier versions or the prototype had. Those modes also synced file
-    /// timestamps, which cost a write and protected nothing.
+    /// The name of the mode that replaces an obsolete mode from earlier versions or the prototype. The obsolete modes
+    /// also synced file timestamps, which cost a write and protected nothing.
     pub fn replacement_for(name: &str) -> Option<&'static str> {
         match name {
             "fsync" => Some(Persistence::Dsync.name()),

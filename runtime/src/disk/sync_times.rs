@@ -3,14 +3,14 @@
 use crate::conditions::SLOW_SYNC;
 use iosdb_core::{Span, Time};
 
-/// Upper bounds of the buckets, in microseconds. Longer durations are counted after the last bucket.
+/// Upper bounds of the buckets, in microseconds. Longer durations are counted in one extra bucket.
 pub(super) const BOUNDS_US: [u64; 14] =
     [25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000];
 
 /// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.
 const WINDOW: u64 = 2048;
 
-/// How long slow group commits count for the percentile, if no further one follows.
+/// How long slow group commits count for the percentile, if no other slow group commit follows.
 const SLOW_FOR: Span = Span::secs(300);
 
 /// Group commits, counted by duration.
@@ -40,8 +40,8 @@ impl SyncTimes {
         }
     }
 
-    /// Resets the percentile if only old group commits make it slow. Otherwise they would affect it for days on an idle
-    /// member.
+    /// Resets the percentile if it is high only because of old group commits. Otherwise they would affect it for days
+    /// on an idle member.
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
             self.slow_at = now;

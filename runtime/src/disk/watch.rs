@@ -1,22 +1,22 @@
 //! A thread that checks whether a data directory is still at its path and accepts writes.
 //!
 //! Open files can be written and synced even after their names were deleted. The process would not notice, and the data
-//! it acknowledged would be lost with it. So the directory counts as *gone* when
+//! it acknowledged would be lost when it exits. So the directory counts as *gone* when
 //! - a file created by the journal no longer has its name, or another file has taken that name; or
 //! - the directory is neither at the path by which it was opened, nor at the path that the system now reports for it.
 //!
 //! Each rule compares the file behind a name with the file behind the open handle, both as they are *now*, by device
 //! and inode. Earlier inode numbers are not reliable: they change where a file system copies a file before its first
-//! write (overlayfs). The second rule needs both paths to fail. If the directory or one above it is renamed, the system
-//! reports the new path (`/proc/self/fd`), and a bind mount shows the same inode. If the file system is unmounted
-//! lazily, or another is mounted over it, the reported path leads elsewhere. Errors unrelated to names (no permission,
-//! no `/proc`, no memory) are ignored.
+//! write (overlayfs). The second rule applies only if neither path leads to the directory. If the directory or one
+//! above it is renamed, the system reports the new path (`/proc/self/fd`), and a bind mount shows the same inode. If
+//! the file system is unmounted lazily, or another is mounted over it, the reported path leads elsewhere. Errors
+//! unrelated to names (no permission, no `/proc`, no memory) are ignored.
 //!
 //! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
 //! time of the directory, which waits while the file system is frozen, and every fifth check syncs the directory, which
 //! waits for the device.
 //!
-//! The thread checks once a second. It may hang when the file system does, so no other thread waits for it, not even at
+//! The thread checks once a second. It can hang if the file system hangs, so no other thread waits for it, not even at
 //! shutdown.
 
 use super::{STALL_TIMEOUT, health::DiskHealth};
@@ -112,9 +112,9 @@ fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
     })
 }
 
-/// Describes what is at the directory's path instead, if the directory is gone.
+/// If the directory is gone, describes what is at its path now.
 fn find_replacement(path: &Path, handle: &File) -> Option<String> {
-    // The directory may be renamed between the two checks, but hardly three times in a row.
+    // A rename between the two checks would look like a loss, so the checks must fail three times in a row.
     let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));
     (0..3).all(|_| is_lost()).then(|| match path.exists() {
         true => format!("another directory is at {}", path.display()),
@@ -131,7 +131,7 @@ fn leads_to(path: &Path, handle: &File) -> bool {
     }
 }
 
-/// The path that the system reports for an open file. It does not exist if the file was deleted.
+/// The path that the system reports for an open file. That path does not exist if the file was deleted.
 fn current_path(handle: &File) -> Option<PathBuf> {
     fs::read_link(format!("/proc/self/fd/{}", handle.as_raw_fd())).ok()
 }

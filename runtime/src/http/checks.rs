@@ -10,7 +10,7 @@ pub(super) struct Check {
     pub(super) failed: Option<String>,
 }
 
-/// The conditions under which the member can serve clients, and counts in a quorum.
+/// The checks that must pass for the member to serve clients and to count in a quorum.
 pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
     // A learner has no vote. If it reported ready, a rolling restart would stop another member, and the cluster would

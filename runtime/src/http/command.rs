@@ -29,11 +29,11 @@ pub(super) struct Command {
 /// How to show the reply of the service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ReplyFormat {
-    /// As text, like the command line. The request is needed to understand the reply.
+    /// Show it as text, as the command line does. The field holds the request, which is needed to interpret the reply.
     Text(Bytes),
-    /// The value that was read, as the plain body.
+    /// Show the value that was read, as the plain body.
     Value,
-    /// Whether the write took effect.
+    /// Show only whether the write took effect.
     Written,
 }
 
@@ -53,8 +53,8 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     Ok(Command { access, form: ReplyFormat::Text(payload.clone()), payload })
 }
 
-/// Parses a command line from the body, or the words of one command from the path. Path words are already separate, so
-/// they may contain any bytes, and none of them can inject another command.
+/// Parses a command line from the body, or the words of one command from the path. The words in a path are already
+/// separated by slashes, so they can contain any bytes, and none of them can inject another command.
 fn parse(request: &Request<Bytes>) -> Result<(Access, Bytes), Response> {
     let path = request.uri().path().strip_prefix("/request").expect("the caller looked").trim_start_matches('/');
     let parsed = match (path.is_empty(), request.body().is_empty()) {

@@ -8,8 +8,8 @@
 //! | `DELETE` | removes the key if it exists | 200 |
 //!
 //! The name is the rest of the path, slashes included, and percent-decoded, so it may contain any bytes. The store
-//! compares values, not revisions, so no other precondition is supported; others are refused, because ignoring one
-//! would be worse.
+//! compares values, not revisions, so no other precondition is supported. A request with another precondition is
+//! refused, because ignoring the precondition would be worse.
 
 use super::{
     command::{Command, ReplyFormat},
@@ -54,7 +54,7 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     Ok(Command { access, payload, form })
 }
 
-/// Refuses partial values and all conditions, except `If-None-Match: *` with PUT.
+/// Refuses partial writes (`Content-Range`) and all preconditions, except `If-None-Match: *` with PUT.
 fn check_conditions(request: &Request<Bytes>) -> Result<(), Response> {
     let headers = request.headers();
     let creates = |value: &HeaderValue| request.method() == Method::PUT && value == "*";
@@ -77,7 +77,7 @@ pub(super) fn value(reply: &Bytes) -> Response {
     }
 }
 
-/// The response to a write executed at `revision`, or refused by its condition.
+/// The response to a write that was executed at `revision`, or whose precondition failed.
 pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     let is_written = match (Reply::decode(reply), first(reply)) {
         (Ok(Reply::Brief(Brief::Done { held })), _) | (_, Some(OperationReply::Branch { held, .. })) => held,

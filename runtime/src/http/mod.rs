@@ -1,6 +1,6 @@
 //! The HTTP routes besides those of etcd: health checks and metrics, keys and values, and text commands.
 //!
-//! There is no compression and no authentication. Every program that reaches an address may use it;
+//! There is no compression and no authentication. Every program that can reach an address is allowed to use it;
 //! [`iosdb_gateway::browsers`] restricts the requests that web pages make.
 
 mod checks;

@@ -26,14 +26,14 @@ fn group(check: &Check, report: &Report) -> Option<&'static str> {
     }
 }
 
-/// The values of a parameter in the query. One without `=` has the empty value.
+/// The values of a parameter in the query. A parameter without `=` has the empty value.
 fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
 }
 
-/// Whether the query excludes a check. `/health` of etcd names alarms in capitals, and has `serializable=true` for a
-/// check that needs no quorum.
+/// Whether the query excludes a check. As in etcd, `/health` accepts alarm names in capitals, and `serializable=true`
+/// excludes the checks that need a quorum.
 pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
     let is_local = uri.path() == "/health" && values(uri, "serializable").any(|value| value == "true");
     values(uri, "exclude").any(|value| value.eq_ignore_ascii_case(name))
@@ -77,7 +77,7 @@ pub(super) fn livez(uri: &Uri) -> Response {
     respond(uri, &[], &checks)
 }
 
-/// The result of the check with this name. As in etcd, it cannot be excluded.
+/// The result of the check with this name. As in etcd, `?exclude` has no effect here.
 fn single_check(uri: &Uri, name: &str, checks: Vec<Check>) -> Response {
     let names: Vec<&str> = checks.iter().map(|check| check.name).collect();
     match checks.into_iter().find(|check| check.name == name) {

@@ -51,7 +51,8 @@ impl Router {
         }
     }
 
-    /// Takes the new requests and outcomes of the gateway. `follows` says whether another member is the leader.
+    /// Handles the gateway's new requests, and the outcomes of commands. `follows` says whether another member is the
+    /// leader.
     pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, follows: bool) {
         for (id, outcome) in gateway.take_outcomes() {
             if let Some(form) = self.commands.remove(&id) {

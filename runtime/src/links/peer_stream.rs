@@ -1,4 +1,5 @@
-//! The TCP connection of a link between members. It drives the two lanes of [`iosdb_core::wire::Outbox`].
+//! The TCP connection of a link between members. It drives the two lanes, control and bulk, of
+//! [`iosdb_core::wire::Outbox`].
 
 use bytes::Bytes;
 use iosdb_core::{
@@ -40,8 +41,9 @@ impl PeerStream {
         has_room
     }
 
-    /// Sends an arbitrary peer message to a client before its connection is closed. The kind of the frame shows the
-    /// client that this is the wrong port, rather than a member that is down behind a proxy.
+    /// Sends an arbitrary peer message to a client before its connection is closed. From the kind of the frame, the
+    /// client can tell that it used the wrong port. Otherwise this would look like a proxy in front of a member that is
+    /// down.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -73,9 +75,9 @@ impl PeerStream {
         }
     }
 
-    /// Reads at most this connection's share of one loop iteration, and appends the resulting events to `arrivals`. A
-    /// peer that is not `identified` must begin with a message, so that an unknown sender cannot fill the send queue
-    /// with echo frames.
+    /// Reads no more bytes than one connection may read per loop iteration, and appends the resulting events to
+    /// `arrivals`. A peer that is not `identified` must begin with a message, so that an unknown sender cannot fill the
+    /// send queue with acknowledgements.
     pub(super) fn read(
         &mut self,
         now: Time,
@@ -109,7 +111,8 @@ impl PeerStream {
             }
             Ok(())
         });
-        // A correct peer waits for its echoes, so only a peer that reads nothing can exceed this limit.
+        // A correct peer waits for the acknowledgements of its pieces, so only a peer that reads nothing can exceed
+        // this limit.
         if self.pipe.queued() < 4 * UNSENT_MAX {
             (0..echoes).for_each(|_| self.pipe.push(Encoded::Piece(&PIECE_ACK)));
             self.release(now);

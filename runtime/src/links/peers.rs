@@ -5,8 +5,9 @@
 //! listening side   Unidentified --first frame: Hello--> Up --lost--> wait for the peer to connect again
 //! ```
 //!
-//! The member with the higher id connects first. After a second without a link, the other member dials too. It may be
-//! the only one that knows an address, because its peer has moved or does not know of it yet.
+//! The member with the higher id connects first. After a second without a link, the other member dials too. It might be
+//! the only one of the two that knows the right address, because a member has moved, or because its peer has not
+//! learned of it yet.
 //!
 //! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
 //! the content of messages, and whether the sender belongs to the cluster. This module only checks that a connection
@@ -44,14 +45,14 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of accepted connections without a Hello. A further one replaces the oldest: members send their Hello
-/// at once, so a flood of other connections cannot keep them out.
+/// Maximum number of accepted connections without a Hello. When another arrives, the oldest is closed. Members send
+/// their Hello at once, so a flood of other connections cannot keep them out.
 pub(super) const UNIDENTIFIED_MAX: usize = 64;
-/// Maximum number of links to non-members. Any sender may claim to be a learner.
+/// Maximum number of links to non-members. Any sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
 /// A connection without a Hello is closed after this time.
 const HELLO_TIMEOUT: Span = Span::secs(5);
-/// Keepalive probes begin after this much silence, which is normal between followers.
+/// TCP keepalive probes begin after this long without traffic. Such silence is normal between followers.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
 /// A peer that acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +74,7 @@ pub(crate) struct Peers {
     ready: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
     unsent: Vec<u64>,
-    /// A lower bound of all deadlines. It is recomputed when it passes.
+    /// No deadline is earlier than this time. It is recomputed when it has passed.
     due: Time,
     /// For each peer, the connection that carries its messages.
     up: BTreeMap<NodeId, u64>,
@@ -106,7 +107,7 @@ enum LinkState {
 
 /// State of the connection attempts to one peer.
 struct Dial {
-    /// Attempts use these addresses round-robin. Never empty.
+    /// Connection attempts use these addresses round-robin. The list is never empty.
     addresses: Vec<Address>,
     /// Target of the last attempt, once its name was resolved.
     tried: Option<SocketAddr>,
@@ -117,8 +118,8 @@ struct Dial {
 }
 
 impl Peers {
-    /// Links from `me` to the peers at `addresses`, each a `host:port`. Peers connect through `listener`. `waker` wakes
-    /// the event loop when a name was resolved.
+    /// Creates the links from `me` to the peers at `addresses`, each a `host:port`. Peers connect through `listener`.
+    /// `waker` wakes the event loop when a name was resolved.
     pub(crate) fn new(
         me: NodeId,
         addresses: &BTreeMap<NodeId, String>,
@@ -411,7 +412,7 @@ impl Peers {
         }
     }
 
-    /// Handles whatever is due on one connection.
+    /// Finishes connecting if necessary, checks the deadline, and reads from one connection.
     fn advance(&mut self, now: Time, number: u64, read_buffer: &mut ReadBuffer, inputs: &mut VecDeque<Input>) {
         let Some(socket) = self.sockets.get_mut(number) else { return };
         socket.ready = false;
@@ -438,7 +439,7 @@ impl Peers {
         }
     }
 
-    /// Reads from one connection, at most its share of one loop iteration. The error says why to close it.
+    /// Reads from one connection, up to the byte limit for one loop iteration. The error says why to close it.
     fn read(
         &mut self,
         now: Time,

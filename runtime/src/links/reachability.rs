@@ -2,7 +2,8 @@
 //!
 //! A restarting member is down for a few seconds, so nothing is logged within [`GRACE`]. After that a warning is
 //! logged, and repeated with exponential backoff up to an hour. Another line is logged when the member is reached
-//! again. *Reached* means that the member has sent a Hello: an open port alone may belong to another program.
+//! again. *Reached* means that the member has sent a Hello: an open port is not enough, because it might belong to
+//! another program.
 
 use iosdb_core::{NodeId, NodeSet, Span, Time};
 use iosdb_net::LogLimiter;
@@ -44,7 +45,7 @@ impl Outage {
 }
 
 impl Reachability {
-    /// Forgets all peers but these.
+    /// Forgets all peers except `members`.
     pub(super) fn retain(&mut self, members: NodeSet) {
         self.peers.retain(|peer, _| members.contains(*peer));
     }

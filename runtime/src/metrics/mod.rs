@@ -54,7 +54,8 @@ impl Registry {
         metric
     }
 
-    /// Declares a metric with one label, whose values are known in advance. Using a series needs no lookup.
+    /// Declares a metric with one label, whose values are known in advance. Updating a series therefore needs no lookup
+    /// by label.
     pub(crate) fn labeled<M: Metric + TypedMetric>(
         &self,
         name: &str,
@@ -86,8 +87,8 @@ impl Registry {
     }
 
     fn add(&self, name: &str, help: &str, metric: impl Metric) {
-        // The encoder appends the suffix. Declared names include it anyway, so that a search for the full name finds
-        // the declaration.
+        // The encoder appends `_total` to the name of a counter. Declared names include the suffix anyway, so that a
+        // search for the full name finds the declaration.
         let name = match metric.metric_type() {
             MetricType::Counter => name.strip_suffix("_total").expect("the name of a counter ends with _total"),
             _ => name,

@@ -1,7 +1,7 @@
 //! Benchmark of the checker: `cargo bench --workspace --bench checker [-- DIR] [--against TSV]`.
 //!
-//! It takes the histories of a directory, or generates a few. For each, it prints two median times. The first is that
-//! of the search for an order of the operations. The second also includes the proof: the order is replayed, or a small
+//! It takes the histories of a directory, or generates a few. For each, it prints two median times. The first is the
+//! time to search for an order of the operations. The second also includes the proof: the order is replayed, or a small
 //! contradiction is confirmed. Two more measurements follow: the replay of a million operations in the order of their
 //! execution, and 5,000 operations by 40 clients, one in a hundred with an unknown outcome.
 //!

@@ -1,7 +1,7 @@
-//! Keyed random choices: every small decision in a run is a pure function of its subject.
+//! Keyed random choices: every small decision in a run is a pure function of a key that identifies the decision.
 //!
 //! Examples are the delay of a message, or whether a write survives a crash. Each is `hash(seed, stream, words...)`,
-//! where the words identify the subject (link, kind of message, view, index, attempt). Nothing is drawn from a shared
+//! where the words identify the decision (link, kind of message, view, index, attempt). Nothing is drawn from a shared
 //! sequence, so removing one event from a scenario leaves every other decision unchanged. That is why a failing
 //! scenario can be reduced line by line and edited by hand.
 //!
@@ -32,7 +32,7 @@ pub enum Stream {
     WriteEffect,
     /// The sectors of a torn write that reach the disk.
     Tear,
-    /// The bytes that rot, and their new contents.
+    /// Which bytes of a disk are corrupted, and their new contents.
     Rot,
     /// The random seed that a node gets at its start.
     NodeSeed,
@@ -59,9 +59,9 @@ pub enum Stream {
     Flow,
     /// The keys of a watch, when it begins, and how fast its events are consumed.
     Watch,
-    /// Which member crashes after the stable members have repaired themselves, and how.
+    /// Which member crashes after the stable members have been repaired, and how it crashes.
     LastCrash,
-    /// When a client claims the lock, and how long it waits for it and keeps it.
+    /// When a client claims the lock, how long it waits for the lock, and how long it holds it.
     Claim,
     /// The contents of a request to a service other than the store.
     Request,

@@ -47,7 +47,7 @@ pub fn run_caught(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenari
     let text = format!("an assertion does not hold: {message}");
     match result {
         Some(mut outcome) => {
-            // The simulator notices by itself that a node panicked, but only the panic hook knows the source location.
+            // The simulator already detects that a node panicked, but only the panic hook knows the source location.
             if let Some(violation) = outcome.violation.as_mut().filter(|_| !message.is_empty()) {
                 violation.text = text;
             }

@@ -15,8 +15,8 @@
 //! ```
 //!
 //! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] reduces one that fails, and
-//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` finds a bug that
-//! way.
+//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` shows how to find a
+//! bug with them.
 
 mod choice;
 mod coverage;

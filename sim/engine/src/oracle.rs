@@ -1,8 +1,9 @@
 //! Oracles: the properties that every run is checked for, under the names that scenarios and reports use.
 //!
 //! Each oracle states one property of the protocol (`docs/protocol.md`) in terms of events visible outside a node:
-//! messages sent, bytes that became durable, replies, and trace events. Most of them live in [`crate::ghost`] and check
-//! after every event. `linearizability`, `liveness` and `determinism` need a whole run and are decided at its end.
+//! messages sent, bytes that became durable, replies, and trace events. Most oracles are implemented in
+//! [`crate::ghost`] and check after every event. `linearizability`, `liveness` and `determinism` need a whole run and
+//! are decided at its end.
 
 use iosdb_core::Time;
 use std::{fmt, str::FromStr};
@@ -28,40 +29,40 @@ macro_rules! oracles {
 }
 
 oracles! {
-    /// There is one batch per view and index.
+    /// At most one batch is proposed for each view and index.
     Proposal = "proposal",
-    /// A node's promises never decrease, even across restarts, and each is durable before any message that relies
-    /// on it leaves.
+    /// A node's promises never decrease, even across restarts, and each promise is durable before any message that
+    /// relies on it is sent.
     Promise = "promise",
     /// Nothing is accepted in a view below a promise already made.
     Acceptance = "acceptance",
     /// An acceptance is durable before it is acknowledged or counted.
     Durability = "durability",
-    /// Everything durable is found again after a restart and reported in every promise, at least as unknown. A cluster
-    /// that is rebuilt from a phase 1 quorum of disks has everything that was chosen.
+    /// Everything durable is found again after a restart and reported in every promise, at least as an entry with
+    /// unknown content. A cluster that is rebuilt from a phase 1 quorum of disks has everything that was chosen.
     Recovery = "recovery",
-    /// If a batch is chosen in one view, or may still be, every later view proposes the same batch.
+    /// If a batch is chosen in one view, or could still be chosen there, every later view proposes the same batch.
     Agreement = "agreement",
-    /// A batch treated as committed was chosen, as computed here from durable acceptances.
+    /// A batch that a node treats as committed was really chosen, judging by the durable acceptances.
     Commit = "commit",
     /// Commit indexes cover only chosen prefixes.
     Floor = "floor",
     /// A view is led only by its owner, in a single incarnation, and only with the promises of a phase 1 quorum.
     Leadership = "leadership",
-    /// Batches are applied in order without a gap, and states and snapshots agree at equal index.
+    /// Batches are applied in order without a gap, and states and snapshots of the same index are equal.
     Application = "application",
-    /// An epoch has one configuration, and decides only its own range of the log. A member enters it only when all
-    /// earlier entries are durable there and known to be committed. Only its voters vote, and a new disk numbers its
-    /// requests above those of the disk that it replaces.
+    /// An epoch has one configuration, and decides only its own range of the log. A member enters an epoch only when
+    /// all earlier entries are durable on that member and known to be committed. Only the epoch's voters vote, and a
+    /// new disk numbers its requests above those of the disk that it replaces.
     Epoch = "epoch",
     /// Nothing is proposed beyond the chosen prefix plus the window, or re-proposed beyond the new leader's window.
     Window = "window",
     /// With index exclusivity, no index ever carries two different client batches.
     Exclusivity = "exclusivity",
     /// A node that answers a linearizable read has executed everything that any member had executed when the read
-    /// arrived. The node is a leader that a phase 2 quorum confirmed after the read arrived, a leader with a lease
-    /// while no phase 1 quorum has promised a higher view, or a participant that has learned the last log index of a
-    /// phase 1 quorum.
+    /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
+    /// leader with a lease, while no phase 1 quorum has promised a higher view; or a participant that has learned the
+    /// last log index of a phase 1 quorum.
     Read = "read",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     Once = "once",
@@ -69,15 +70,16 @@ oracles! {
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
-    /// A watch gets every event of its keys once and in order, all events of a revision together, and learns of
-    /// progress only with or after the events before it. The watch ends only if events that it has not yet received are
-    /// compacted.
+    /// A watch gets every event of its keys once and in order, with all events of a revision together. A progress
+    /// notification never arrives ahead of the events that it covers. The watch ends only if events that it has not yet
+    /// received are compacted.
     Watch = "watch",
-    /// A lock, an election or a semaphore has no more holders than permits, a lease lasts as long as its holder
-    /// believes, tokens grow, a release leaves no key, and observers see the leaders in order.
+    /// A lock, an election or a semaphore has no more holders than permits. A lease lasts at least as long as its
+    /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
+    /// order.
     Lock = "lock",
-    /// A request takes effect as a whole or not at all, the keys of a lease are deleted together at the log time that
-    /// the lease was given, and a read at an earlier revision returns the state of that time.
+    /// A request takes effect as a whole or not at all. The keys of a lease are deleted together, at the log time at
+    /// which the lease is due to expire. A read at an earlier revision returns the state of that time.
     Transaction = "transaction",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
@@ -91,7 +93,8 @@ oracles! {
     Stability = "stability",
     /// Under steady overload, the writes that are executed in time use at least half of the bottleneck's capacity.
     Goodput = "goodput",
-    /// After a load or a fault, service is normal within a small multiple of the time needed to clear the backlog.
+    /// After an overload or a fault, service returns to normal within a small multiple of the time needed to clear the
+    /// backlog.
     Resumption = "resumption",
     /// Bytes sent, and bytes in the log, stay within a small multiple of the bytes of distinct requests.
     Amplification = "amplification",
@@ -99,7 +102,7 @@ oracles! {
     Memory = "memory",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
-    /// A message is unchanged after encoding and decoding, and a write keeps its caller.
+    /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.
     Encoding = "encoding",
     /// The same scenario produces the same run.
     Determinism = "determinism",
@@ -150,13 +153,14 @@ pub struct Violation {
     pub oracle: Oracle,
     /// The simulated time at which it was detected.
     pub time: Time,
-    /// One sentence with the observation and the fact that it contradicts.
+    /// One sentence that states what was observed, and which fact it contradicts.
     pub text: String,
 }
 
 impl Violation {
     /// The part of the text that stays the same when the same defect appears in another run: the sentence without
-    /// members, views, indexes and contents. Oracles that check a whole run count as one property each.
+    /// members, views, indexes and contents. Empty for an oracle that checks a whole run, so all its violations count
+    /// as the same property.
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();

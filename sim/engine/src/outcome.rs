@@ -46,7 +46,7 @@ macro_rules! counters {
                 !matches!(self, Counter::Invalid | Counter::Undecided)
             }
 
-            /// A description in words.
+            /// A description of the counter for readers.
             pub fn about(self) -> &'static str {
                 match self { $(Counter::$name => concat!($($doc),*),)* }
             }
@@ -91,7 +91,7 @@ counters! {
     CrashesPower: Fault = "crashes_power",
     /// Members that crashed after the stable members had repaired themselves.
     LastCrashes: Fault = "last_crashes",
-    /// Crashes in the middle of a node's step, with outputs still to perform.
+    /// Crashes in the middle of a node's step, before all its outputs were performed.
     CrashesMidStep: Fault = "crashes_mid_step",
     /// Orderly shutdowns requested.
     Stops: Fault = "stops",
@@ -99,7 +99,7 @@ counters! {
     TransfersCommanded: Fault = "transfers_commanded",
     /// Commands to change the configuration.
     ChangesAsked: Fault = "changes_asked",
-    /// Starts of a node after its first.
+    /// Starts of a node, not counting its first start.
     Restarts: Fault = "restarts",
     /// Pauses of a node.
     Pauses: Fault = "pauses",
@@ -202,11 +202,11 @@ counters! {
     Fetches: Protocol = "fetches",
     /// Proposals sent again.
     Retransmissions: Protocol = "retransmissions",
-    /// Commands refused for overload, at their arrival or in the queue.
+    /// Commands refused because of overload, on arrival or while queued.
     Shed: Protocol = "shed",
     /// Transfers of leadership.
     Transfers: Protocol = "transfers",
-    /// Messages with client commands that leaders took from participants.
+    /// Messages with client commands that participants forwarded and leaders accepted.
     Forwards: Protocol = "forwards",
     /// Log indexes that leaders reported for forwarded commands.
     ForwardsPlaced: Protocol = "forwards_placed",
@@ -214,7 +214,7 @@ counters! {
     ThriftyWidened: Protocol = "thrifty_widened",
     /// No-ops that a new leader proposed before its first batch, for index exclusivity.
     GapsFilled: Protocol = "gaps_filled",
-    /// Commits implied by an `Accept` one window above.
+    /// Commits implied by an `Accept` for an index one window higher.
     ImplicitCommits: Protocol = "implicit_commits",
     /// Proposals handed to a delegate.
     Delegated: Protocol = "delegated",
@@ -272,7 +272,7 @@ counters! {
     Watches: Protocol = "watches",
     /// Events that clients got.
     WatchEvents: Protocol = "watch_events",
-    /// Watches that ended because events they lacked were compacted.
+    /// Watches that ended because events that they had not received were compacted.
     WatchesCompacted: Protocol = "watches_compacted",
     /// How often a client got the lock, the leadership or a permit.
     LocksTaken: Protocol = "locks_taken",
@@ -299,7 +299,7 @@ counters! {
     StaleReads: Client = "stale_reads",
     /// Attempts after the first one of an operation.
     Retries: Client = "retries",
-    /// Refusals that named another leader, or none.
+    /// Refusals that named another leader, or said that no leader is known.
     Redirects: Client = "redirects",
     /// Client hints that a view change may be due.
     HintsSent: Client = "hints_sent",
@@ -398,7 +398,7 @@ pub struct Outcome {
     pub sent: Sent,
     /// The number of checks by each oracle.
     pub checks: Checks,
-    /// For each line of the plan, whether it acted.
+    /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,
     /// For each override, whether it was ever applied.
     pub used: Vec<bool>,
@@ -418,8 +418,8 @@ pub fn against_expectation(scenario: &Scenario, outcome: &Outcome) -> Option<Str
     }
 }
 
-/// The first line or override that had no effect, which makes the scenario worthless as a test. Returns `None` after a
-/// violation, because the run ended there.
+/// The first plan line or override that had no effect. Such a line makes the scenario worthless as a test. Returns
+/// `None` after a violation, because the run ended there.
 pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     if outcome.violation.is_some() {
         return None;

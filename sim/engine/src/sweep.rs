@@ -1,7 +1,7 @@
-//! Runs many seeds on several threads and adds up the results in any order.
+//! Runs many seeds on several threads and adds up the results, in a way that does not depend on their order.
 //!
-//! A [`Campaign`] is a sum, including its digest, so every division into threads, shards or machines gives the same
-//! result.
+//! A [`Campaign`] consists only of sums (even its digest is one), so every division of the work among threads, shards
+//! or machines gives the same result.
 
 use crate::{
     choice::{Chooser, Stream, mix},
@@ -36,7 +36,7 @@ const MEASURED_RUNS_MAX: u64 = 64;
 /// Every `of`-th seed, starting with the `index`-th.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shard {
-    /// Counts from 0 to `of` - 1.
+    /// The number of this shard, from 0 to `of` - 1.
     pub index: u64,
     pub of: u64,
 }
@@ -64,7 +64,7 @@ pub struct FailedRun {
     pub violation: Violation,
 }
 
-/// The sum of many runs.
+/// The combined results of many runs.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Campaign {
     /// The number of runs.
@@ -76,7 +76,7 @@ pub struct Campaign {
     pub met: CoverageCounts,
     pub sent: Sent,
     pub checks: Checks,
-    /// A sum over a hash of each run's seed and digest, so it does not depend on the order.
+    /// The sum of one hash per run, over that run's seed and digest. It does not depend on the order of the runs.
     pub digest: u64,
     /// Failed runs, sorted by seed.
     pub failures: Vec<FailedRun>,
@@ -109,7 +109,7 @@ impl Campaign {
     }
 }
 
-/// The seeds to run, and how.
+/// The seeds to run, and the settings for running them.
 #[derive(Clone, Debug)]
 pub struct Sweep {
     pub profile: Profile,
@@ -129,7 +129,8 @@ impl Sweep {
         firsts.map(move |first| Sweep { seeds: first..first.saturating_add(step).min(end), ..self.clone() })
     }
 
-    /// Runs all seeds until `should_stop` returns true. `progress` is called after every run, with true if it failed.
+    /// Runs all seeds until `should_stop` returns true. `progress` is called after every run, with true if that run
+    /// failed.
     pub fn run<R: Runner>(
         &self,
         new_runner: RunnerFactory<'_, R>,
@@ -225,7 +226,7 @@ pub fn second_run(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome
     Some(Violation { oracle: Oracle::Determinism, time: first.ended.min(second.ended), text })
 }
 
-/// The first event in which two traces differ, as a hint to the source of the nondeterminism.
+/// The first event in which two traces differ, which hints at the source of the nondeterminism.
 fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
     let (one, other) = (trace(), trace());
     let same = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn an_early_end_is_reported() {
+    fn sweep_stopped_early_is_reported_as_incomplete() {
         let sweep = Sweep { profile: Profile::Swarm, seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
         let done = AtomicU64::new(0);
         let should_stop = || done.load(Ordering::Relaxed) >= 5;

@@ -18,13 +18,14 @@ use std::{
     time::Duration,
 };
 
-/// The first seeds of the campaigns. The median over them is reported, so that a single lucky seed does not decide.
+/// The first seed of each campaign. The median result of the campaigns is reported, so that a single lucky seed does
+/// not dominate.
 pub const CAMPAIGNS: [u64; 3] = [0, 1_000_000, 2_000_000];
 
 /// The cargo profile for these builds; it is optimised for quick rebuilds.
 const PROFILE: &str = "planted";
 
-/// The time limit of a campaign. A bug may cause an endless loop that no oracle detects.
+/// The time limit of a campaign. A bug can cause an endless loop that no oracle detects.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The interval at which a running campaign is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -39,10 +40,10 @@ pub struct Bench {
 /// The result of one campaign.
 #[derive(Clone, PartialEq, Debug)]
 pub struct CampaignResult {
-    /// The number of seeds it ran.
+    /// The number of seeds that the campaign ran.
     pub seeds: u64,
     pub seconds: f64,
-    /// The digest of these seeds.
+    /// The combined digest of the runs of those seeds.
     pub digest: String,
     /// The oracle that fired first and the scenario of that seed; `None` if all seeds passed.
     pub caught: Option<(String, PathBuf)>,
@@ -54,21 +55,21 @@ pub struct Trial {
     pub spec: Spec,
     /// One result per campaign.
     pub results: Vec<CampaignResult>,
-    /// False if a missed bug changed no digest, which means that no seed reaches its code, or that the code has no
-    /// effect.
+    /// False if the bug was missed and the digest is the same as without the bug. Then either no seed reaches the
+    /// changed code, or the change has no effect.
     pub exercised: bool,
     /// The shrunk scenario of the first campaign that found the bug.
     pub small: Option<ShrunkScenario>,
 }
 
-/// A failing scenario that was shrunk by the simulator built with the bug.
+/// A failing scenario that was shrunk by the simulator build that contains the bug.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ShrunkScenario {
     /// The number of directives.
     pub lines: usize,
     /// The duration of shrinking in seconds.
     pub seconds: f64,
-    /// Whether replaying it produces the expected violation.
+    /// Whether replaying the shrunk scenario produces the expected violation.
     pub fails: bool,
     pub file: PathBuf,
 }
@@ -87,7 +88,8 @@ impl Bench {
         let mut results = Vec::new();
         for first in CAMPAIGNS {
             let result = campaign(&simulator, first..first + spec.seeds, &found)?;
-            // One campaign that misses a bug, or that reports a harmless change, is enough to fail the trial.
+            // One campaign that misses a bug, or that reports a violation for a harmless change, is enough to fail the
+            // trial.
             let decided = result.caught.is_some() == spec.harmless;
             results.push(result);
             if decided {
@@ -102,7 +104,7 @@ impl Bench {
         Ok(Trial { spec: spec.clone(), results, exercised, small })
     }
 
-    /// Plants the bug of a spec, builds the simulator, and runs the explorations of the gate. Returns the violated
+    /// Plants the bug of a spec, builds the simulator, and runs the explorations of the CI gate. Returns the violated
     /// oracle and the file with the steps, if there is a violation.
     pub fn explore(&self, root: &Path, spec: &Spec) -> Result<Option<(Oracle, PathBuf)>, String> {
         self.tree.update(&spec.apply(root)?)?;
@@ -212,7 +214,7 @@ fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Resu
 
 impl Trial {
     /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, or a
-    /// harmless change was reported.
+    /// harmless change caused a violation.
     pub fn error(&self) -> Option<String> {
         let caught: Vec<&str> = self.oracles().collect();
         if self.spec.harmless {

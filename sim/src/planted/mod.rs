@@ -1,16 +1,16 @@
 //! Planted bugs (mutation testing): proves that the simulator finds known bugs.
 //!
 //! Each bug is a file `sim/planted/NAME.toml` ([`Spec`]): a description, its history in real systems, the source text
-//! to replace, and the oracles that must find it. `core/` therefore contains no test code, and if the text to replace
-//! no longer exists, this is an error rather than a test that silently passes. Some specs are *harmless*: they change
-//! the code without breaking any property, because an oracle that fires for every change proves nothing.
+//! to replace, and the oracles that must find it. `core/` therefore contains no test code. If the text to replace no
+//! longer exists, the spec fails with an error; it cannot silently pass. Some specs are *harmless*: they change the
+//! code without breaking any property. They exist because an oracle that fires for every change proves nothing.
 //!
 //! One spec at a time is built in a copy of the source tree ([`Tree`]). The copy is kept between specs, so only changed
 //! files are compiled again. Then three campaigns with different first seeds run on one processor core until each has
 //! found the bug ([`Bench`]).
 //!
-//! Deliberately absent: bugs in the simulator itself, because each oracle has a test in which it fires; and a separate
-//! evaluation of runs, because the built simulator reports failures.
+//! No bugs are planted in the simulator itself, because each oracle has a test in which it fires. This module does not
+//! evaluate runs either, because the simulator built with the bug reports its own failures.
 
 mod bench;
 mod spec;

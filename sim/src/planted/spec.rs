@@ -26,7 +26,7 @@ pub struct Spec {
     /// Whether the change breaks nothing, so that every seed must pass.
     #[serde(default)]
     pub harmless: bool,
-    /// Names of the oracles that may find the bug first.
+    /// Names of the oracles that are allowed to find the bug first.
     #[serde(default)]
     pub oracles: Vec<String>,
     /// A campaign must find the bug within this many seeds.
@@ -91,7 +91,7 @@ impl Spec {
         Ok(edited)
     }
 
-    /// Whether this oracle may be the first to find the bug.
+    /// Whether this oracle is allowed to be the first to find the bug.
     pub fn expects(&self, oracle: &str) -> bool {
         self.oracles.iter().any(|expected| expected == oracle)
     }
@@ -103,8 +103,8 @@ fn is_inside(file: &str) -> bool {
     path.components().count() > 0 && path.components().all(|part| matches!(part, Component::Normal(_)))
 }
 
-/// Loads the specs in a directory, sorted by name; only those in `names` unless it is empty. Checks that the edits of
-/// each apply to the tree at `root`.
+/// Loads the specs in a directory, sorted by name. If `names` is not empty, only those specs are loaded. Checks that
+/// the edits of each spec apply to the tree at `root`.
 pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>, String> {
     let unreadable = |error| format!("cannot read {}: {error}", directory.display());
     let mut paths = Vec::new();

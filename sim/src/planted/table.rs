@@ -77,8 +77,8 @@ pub fn verdict(trial: &Trial) -> String {
     format!("{}: {} ({seeds} seeds, {seconds:.2} s{small})", trial.spec.name, caught(trial))
 }
 
-/// The whole page: a row for each trial, and the rows of other bugs from the page `before`, provided that their spec
-/// still exists.
+/// The whole page: a row for each trial, and the rows of other bugs from the previous page `before`, provided that
+/// their spec still exists.
 pub fn page(trials: &[Trial], before: &str, exists: impl Fn(&str) -> bool) -> String {
     let kept = before.lines().filter_map(Row::parse).filter(|row| exists(&row.name));
     let rows = kept.chain(trials.iter().map(Row::of)).map(|row| (row.name.clone(), row));
@@ -99,7 +99,8 @@ pub fn page(trials: &[Trial], before: &str, exists: impl Fn(&str) -> bool) -> St
     format!("{HEAD}\n{summary}\n\n{TABLE}{}{HARMLESS}{TABLE}{}", lines(&bugs), lines(&harmless))
 }
 
-/// The oracles that fired, without duplicates, in the order of the campaigns; or the problem.
+/// The oracles that fired, without duplicates, in the order of the campaigns. If the trial failed, its problem is
+/// returned instead.
 fn caught(trial: &Trial) -> String {
     if let Some(error) = trial.error() {
         return format!("{WRONG}{error}");

@@ -1,4 +1,4 @@
-//! A copy of the workspace's sources in which bugs are planted. It is kept from bug to bug.
+//! A copy of the workspace's sources in which bugs are planted. The copy is reused for each bug.
 //!
 //! A file is only written if its contents differ. Its modification time then stays valid for cargo, and unchanged
 //! crates are not compiled again.
@@ -70,7 +70,8 @@ impl Tree {
             }
             names.push(name);
         }
-        // Files that no longer exist in the workspace must go, because cargo finds some targets by their location.
+        // Files that no longer exist in the workspace must be removed from the copy, because cargo finds some targets
+        // by their location.
         for entry in fs::read_dir(&copy)? {
             let entry = entry?;
             if !names.contains(&entry.file_name()) && entry.file_type()?.is_file() {

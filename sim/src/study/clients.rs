@@ -15,8 +15,8 @@ use iosdb_store::Operation;
 /// The client deadline, longer than any run.
 const TIMEOUT: Span = Span::secs(3600);
 
-/// Maximum pause of a client between two requests. Without a pause, clients that once waited for each other continue in
-/// a fixed cycle, and the figures describe that cycle instead of the cluster.
+/// Maximum pause of a client between two requests. Without a pause, clients that have waited for each other once stay
+/// locked in a fixed cycle, and the figures describe that cycle instead of the cluster.
 const THINK: Span = Span::millis(5);
 
 #[derive(Debug)]
@@ -43,12 +43,12 @@ impl Cluster<'_> {
     pub(super) fn create_clients(&mut self) {
         let nodes = self.setup.nodes;
         for name in 0..self.setup.conditions.outstanding {
-            // Each client knows one member, and clients are spread evenly over the members. If members forward
-            // requests, a client stays with its member.
+            // Each client initially knows one member, and clients are spread evenly over the members. If members
+            // forward requests, a client stays with its member.
             let member = NodeId(name % nodes);
             // The attempt timeout of clients equals the election timeout.
             let try_timeout = self.setup.options().election_timeout;
-            // Clients suggest no election, because the study measures the members' own failover time.
+            // Clients never suggest an election, because the study measures the members' own failover time.
             let options = ClientOptions { try_timeout, suggest_election_after: 0, ..ClientOptions::default() };
             let seed = self.choose.u64(Stream::Endpoint, &[u64::from(name)]);
             let value = vec![b'x'; self.setup.conditions.payload];

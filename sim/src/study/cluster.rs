@@ -1,8 +1,8 @@
 //! A single measured run: real nodes and real clients on the network of [`super::wires`], in simulated time.
 //!
-//! This is a driver like that of the simulated world, and shares its event queue, disks and clocks. Nothing fails here
-//! unless the setup says so, and traffic is measured instead of checked. Being separate, it does not slow down the
-//! sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
+//! This driver is like that of `World`, and reuses its event queue, disks and clocks. Nothing fails here unless the
+//! setup says so, and traffic is measured instead of checked. It is a separate driver so that the measurements do not
+//! slow down the sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
 //!
 //! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
 //! measurement begins, both at the same instant, so that the figures include the first effects of the fault.
@@ -187,7 +187,7 @@ impl<'a> Cluster<'a> {
         self.events
     }
 
-    /// The size in bytes of the fullest disk.
+    /// The bytes used on the fullest disk.
     pub(super) fn disk_bytes(&self) -> u64 {
         self.members.iter().map(|member| member.disk.size()).max().unwrap_or(0)
     }
@@ -352,7 +352,7 @@ impl<'a> Cluster<'a> {
     fn submit(&mut self, id: NodeId, op: OpId, action: DiskAction) {
         let (now, choose) = (self.now(), self.choose);
         let member = self.member(id);
-        // Between half and one and a half times the average, so that clients do not settle into a fixed cycle.
+        // The latency varies from 0.5 to 1.5 times the average, so that clients do not settle into a fixed cycle.
         let around = (Span(member.sync.0 / 2), Span(member.sync.0 / 2 * 3));
         let latency = choose.span(around, Stream::DiskLatency, &[u64::from(id.0), op.0]);
         if member.disk.submit(op, 1, action, latency) {
@@ -412,7 +412,8 @@ impl<'a> Cluster<'a> {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
-        // Under some conditions no leader is elected. The figures then show that, so any member can stand in here.
+        // Under some conditions no leader is elected. The figures then show that, so any member can be treated as the
+        // leader here.
         let leader = leading.max().map_or(NodeId(0), |(_, leader)| leader);
         self.leader = leader;
         let nodes = self.setup.nodes;
@@ -436,7 +437,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Stops a node permanently. If its machine has power, all peers and clients are notified.
+    /// Stops a node permanently. If its machine still has power, all peers and clients are notified.
     fn kill(&mut self, id: NodeId, powered: bool) {
         let now = self.now();
         let member = self.member(id);

@@ -1,9 +1,9 @@
-//! Endurance test: one cluster commits a million requests, and neither the cost of a commit nor the size of the cluster
-//! may grow.
+//! Endurance test: one cluster commits a million requests, and neither the cost of a commit nor the disk and memory
+//! usage is allowed to grow.
 //!
-//! The run is divided into ten intervals of equal work. Exact counts are checked: events, messages, bytes and disk
-//! operations per commit, latency in simulated time, and the size of the disks. Memory is checked as well, because a
-//! leak shows regardless of the machine's load. Processor time is only printed, because it depends on that load.
+//! The run is divided into ten intervals of equal work. Deterministic figures are checked: events, messages, bytes and
+//! disk operations per commit, latency in simulated time, and the size of the disks. Memory is checked as well, because
+//! a leak shows regardless of the machine's load. Processor time is only printed, because it depends on that load.
 
 use super::{
     cluster::Cluster,
@@ -21,9 +21,10 @@ const INTERVALS: u64 = 10;
 const DRIFT: f64 = 0.05;
 /// Size of a log segment in bytes; small, so that undeleted segments show soon.
 const SEGMENT: u64 = 128 << 10;
-/// The permitted difference in disk size, because snapshots and segments come and go.
+/// The permitted growth in disk usage, in bytes. Usage fluctuates as snapshots and segments are created and removed.
 const DISK_SLACK: u64 = 4 * SEGMENT;
-/// The permitted growth in memory after the first interval: allocators keep freed memory, and the peak comes late.
+/// The permitted growth in memory after the first interval, in bytes: allocators keep freed memory, and the peak comes
+/// late.
 const MEMORY_SLACK: u64 = 16 << 20;
 
 /// The resources this process has used so far; `None` where the system does not report them.
@@ -39,7 +40,7 @@ pub struct Usage {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Interval {
     pub figures: Figures,
-    /// The number of queue items processed.
+    /// The number of simulator events processed.
     pub events: u64,
     /// The number of snapshots taken by all members.
     pub snapshots: u64,
@@ -51,7 +52,7 @@ pub struct Interval {
     pub memory: Option<u64>,
 }
 
-/// Three members, one request per batch, with the network and disks of a data centre.
+/// The setup of the test: three members, one request per batch, with the network and disks of a data centre.
 pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
     let conditions = Conditions {
         bits_per_second: 10_000_000_000,
@@ -66,7 +67,7 @@ pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
     Setup { nodes: 3, replication: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
 }
 
-/// Runs a cluster for this many commits, in intervals. `usage` is called after each.
+/// Runs a cluster for this many commits, in intervals. `usage` is called after each interval.
 pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interval> {
     let mut cluster = Cluster::new(setup);
     cluster.warm_up();
@@ -157,7 +158,7 @@ pub fn text(intervals: &[Interval], findings: &[Finding]) -> String {
 mod tests {
     use super::*;
 
-    /// A run that is too short to check the 99th percentile, which here depends on a few random delays.
+    /// A run that is too short to check the 99th percentile, which in such a run depends on a few random delays.
     fn short(snapshot_interval: u64) -> Vec<Interval> {
         run(&setup(snapshot_interval, 1), 20_000, &Usage::default)
     }

@@ -10,7 +10,7 @@ use iosdb_core::Participant;
 
 /// Maximum time without a leader, in election timeouts.
 pub const OUTAGE_MAX: f64 = 4.0;
-/// Maximum latency with one bad follower, relative to a healthy cluster.
+/// Maximum latency with one dead or slow follower, as a multiple of the latency of a healthy cluster.
 pub const FOLLOWER_MAX: f64 = 2.0;
 /// Relative differences below this count as equal.
 const NOISE: f64 = 0.03;
@@ -71,8 +71,8 @@ fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(
 }
 
 /// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. The smallest quorum
-/// must never be worse, and it must be better wherever it has fewer members to wait for. (With a majority of three
-/// members, a delegate only waits for the leader.)
+/// must never be worse, and it must be better wherever it has fewer members to wait for. (In a cluster of three with
+/// majority quorums, a delegate only waits for the leader.)
 fn smaller_is_better(study: &Study, mode: Mode) -> Vec<Finding> {
     let cells = |nodes: u8| [Some((1, mode)), Some((Setup::majority(nodes), mode))];
     let throughput = compare(study, cells, Figures::throughput);
@@ -143,8 +143,8 @@ fn growth(study: &Study, mode: Mode) -> Option<Finding> {
     })
 }
 
-/// For each kind of outage and each cluster: the first run, and the longest time without answers in each run, in
-/// election timeouts and in ascending order.
+/// Groups the outage runs by fault and cluster. Returns the first run of each group, with the longest time without
+/// answers in each of the group's runs. The times are in election timeouts, in ascending order.
 pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
     let mut groups: Vec<(&Run, Vec<f64>)> = Vec::new();
     for run in study.part(Part::Outages) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub struct Meter {
-    /// The start of the measurement; nothing is counted before.
+    /// The start of the measurement; nothing is counted before it.
     since: Option<Time>,
     /// Bytes sent and received by each member, including traffic with clients.
     sent: Vec<u64>,
@@ -163,7 +163,8 @@ impl Meter {
     }
 }
 
-/// The smallest value that at least `percent` percent do not exceed; zero if there are no values.
+/// The smallest value that is greater than or equal to at least `percent` percent of the values; zero if there are no
+/// values.
 fn percentile(sorted: &[Span], percent: usize) -> Span {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(Span::ZERO)

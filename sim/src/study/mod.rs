@@ -15,8 +15,8 @@
 //! | [`endurance`] | one long run, divided into tenths |
 //! | [`table`], [`page`], [`plot`] | output as text, CSV and one HTML page |
 //!
-//! Deliberately absent: randomness in the network, faults other than the one in the setup, and checks of the answers.
-//! The simulated world covers all of these. Floats are only used to present figures.
+//! A study deliberately leaves out randomness in the network, faults other than the one in the setup, and checks of the
+//! answers. Ordinary simulator runs cover all of these. Floats are only used to present figures.
 
 pub mod cluster;
 mod clients;
@@ -40,7 +40,7 @@ use std::sync::{
 /// The cluster size for which outages and followers are studied in every mode.
 pub const TYPICAL: u8 = 5;
 
-/// One of the three questions.
+/// One of the three questions that a study answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
     /// The cost of a commit by cluster size, quorum size and mode.
@@ -64,7 +64,7 @@ impl Part {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub parts: Vec<Part>,
-    /// Cluster sizes of the grid.
+    /// The cluster sizes to study in the `Grid` part.
     pub nodes: Vec<u8>,
     pub modes: Vec<Mode>,
     /// The number of runs for each outage, each with a different seed.
@@ -81,7 +81,7 @@ pub struct Run {
     pub figures: Figures,
 }
 
-/// All runs of a plan, in its order.
+/// A plan with the results of all its runs, in the plan's order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Study {
     pub plan: Plan,
@@ -118,8 +118,8 @@ impl Plan {
         setups
     }
 
-    /// A cluster of [`TYPICAL`] size in every mode. The first mode is also run with a small cluster and with a small
-    /// phase 2 quorum.
+    /// The outage runs: a cluster of [`TYPICAL`] size in every mode. The first mode is also run with a small cluster
+    /// and with a small phase 2 quorum.
     fn outages(&self) -> Vec<Setup> {
         let mut clusters: Vec<_> = self.modes.iter().map(|mode| (TYPICAL, Setup::majority(TYPICAL), *mode)).collect();
         clusters.extend(self.modes.iter().take(1).flat_map(|mode| [(3, 2, *mode), (TYPICAL, 2, *mode)]));
@@ -144,7 +144,7 @@ impl Plan {
         setups
     }
 
-    /// Executes all runs on `jobs` threads. `progress` is called after each.
+    /// Executes all runs on `jobs` threads. `progress` is called after each run.
     pub fn run(self, jobs: usize, progress: &(dyn Fn() + Sync)) -> Study {
         let setups = self.setups();
         let next = AtomicUsize::new(0);

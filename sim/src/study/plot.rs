@@ -25,7 +25,7 @@ const LEFT: f64 = 58.0;
 const RIGHT: f64 = 12.0;
 const TOP: f64 = 30.0;
 const BOTTOM: f64 = 44.0;
-/// Colours that are distinguishable without red or green, with dash patterns for use without colour.
+/// Colours that stay distinguishable with red-green colour blindness, and dash patterns for monochrome output.
 const STROKES: [(&str, &str); 6] = [
     ("#0072b2", ""),
     ("#d55e00", "6 3"),

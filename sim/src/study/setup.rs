@@ -62,7 +62,7 @@ impl PartialEq for Mode {
 impl Eq for Mode {}
 
 /// The fault that occurs when the measurement begins. `L` is the leader at that time, and `a`, `b`... are the members
-/// after it by id.
+/// that follow it in the order of ids.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
     None,
@@ -76,7 +76,7 @@ pub enum Fault {
     Constrained,
     /// Only links between neighbours remain: L-a-b-...
     Chained,
-    /// Two halves can only reach themselves and one member between them: L a | b | c d.
+    /// The cluster is split into two halves that cannot reach each other. One member reaches both: L a | b | c d.
     Bridge,
     /// All messages from L to members are lost.
     LeaderMute,
@@ -92,7 +92,7 @@ pub enum Fault {
 pub const SLOW: u64 = 10;
 
 impl Fault {
-    /// Faults that may cost the leader its leadership.
+    /// Faults that can cost the leader its leadership.
     pub const OUTAGES: [Fault; 8] = [
         Fault::LeaderKilled,
         Fault::LeaderSilent,
@@ -180,7 +180,7 @@ impl Default for Conditions {
 pub struct Setup {
     /// The number of members.
     pub nodes: u8,
-    /// The size of a phase 2 quorum. A phase 1 quorum is the smallest that intersects all of them.
+    /// The size of a phase 2 quorum. A phase 1 quorum has the smallest size that intersects every phase 2 quorum.
     pub replication: u8,
     pub mode: Mode,
     pub fault: Fault,

@@ -1,15 +1,15 @@
-//! The network of a study: every machine is connected to one switch by an uplink and a downlink, which all its traffic
-//! with peers and clients shares.
+//! The network of a study: every machine is connected to one switch by an uplink and a downlink. All its traffic with
+//! peers and clients shares these two links.
 //!
 //! ```text
 //!   sender ── queue, serialised at the rate ──> hop ──> switch ── queue, serialised again ──> hop ──> receiver
 //!             (its uplink)                                        (the receiver's downlink)
 //! ```
 //!
-//! The switch stores and forwards: a frame leaves a link when its last bit has left. A broadcast of n frames therefore
-//! takes n times as long to leave its sender as a single frame, which is the effect that the study measures. Frames
-//! from one sender stay in order because both links have the same rate. All arithmetic uses whole nanoseconds, rounded
-//! up.
+//! The switch stores and forwards: a frame counts as sent only when its last bit is on the link. A broadcast of n
+//! frames therefore takes n times as long to leave its sender as a single frame, which is the effect that the study
+//! measures. Frames from one sender stay in order because both links have the same rate. All arithmetic uses whole
+//! nanoseconds, rounded up.
 
 use iosdb_core::{Span, Time};
 
@@ -21,9 +21,9 @@ const SECOND: u64 = 1_000_000_000;
 /// The uplink and downlink of one machine.
 #[derive(Clone, Copy, Debug)]
 struct Wire {
-    /// The time at which everything queued on its uplink has left.
+    /// The time at which everything queued on the uplink will have been sent.
     up_free: Time,
-    /// The time at which everything queued for it at the switch has left.
+    /// The time at which everything queued for this machine at the switch will have been sent.
     down_free: Time,
     /// The factor by which this machine's bandwidth is reduced and its latency increased.
     slow: u64,
@@ -80,7 +80,7 @@ impl Wires {
         self.cut[self.position(from, to)]
     }
 
-    /// Divides the bandwidth of an endpoint by this factor, and multiplies its distance by it.
+    /// Divides the bandwidth of an endpoint by this factor, and multiplies its latency by the same factor.
     pub fn slow_down(&mut self, end: usize, times: u64) {
         self.wires[end].slow = times;
     }
@@ -90,7 +90,7 @@ impl Wires {
         self.hop.times(self.wires[from].slow) + self.hop.times(self.wires[to].slow)
     }
 
-    /// The time that a frame needs to leave a link of this endpoint, and the time to travel along it.
+    /// The transmission time of a frame on a link of this endpoint, and the link's propagation delay.
     fn costs(&self, end: usize, bytes: u64) -> (Span, Span) {
         let slow = self.wires[end].slow;
         let nanos = (bytes * 8 * SECOND).div_ceil(self.bits_per_second);
@@ -106,7 +106,7 @@ impl Wires {
 mod tests {
     use super::*;
 
-    /// With 10 Mbit/s and 5 ms, 1250 bytes take a millisecond to leave.
+    /// Links of 10 Mbit/s and 5 ms latency, on which transmitting 1250 bytes takes a millisecond.
     fn wires() -> Wires {
         Wires::new(4, 10_000_000, Span::millis(5))
     }
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_serialised_twice_and_hops_twice() {
+    fn frame_is_transmitted_and_delayed_on_both_links() {
         let mut wires = wires();
         let at_switch = wires.leave(ms(0), 0, 1250).unwrap();
         assert_eq!(at_switch, ms(6));

@@ -17,9 +17,9 @@ use std::{
 
 /// The key that `deaf` connections request repeatedly, without reading the replies.
 pub const LARGE_KEY: &[u8] = b"bench/large";
-/// The size of its value in bytes.
+/// The size in bytes of the value of [`LARGE_KEY`].
 pub const LARGE_VALUE_SIZE: usize = 512 << 10;
-/// Reads that a `deaf` connection sends at a time.
+/// The number of read requests that a `deaf` connection sends in one burst.
 const READS_PER_BURST: usize = 200;
 /// The preface of an HTTP/2 connection, and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -99,7 +99,7 @@ impl AbusiveClients {
         Ok(Self { idle, active, stop })
     }
 
-    /// Closes all connections, and returns the observations.
+    /// Closes all connections, and returns how the member treated them.
     pub fn disconnect(self) -> AbuseStats {
         drop(self.stop);
         let observed = self.active.join().expect("the thread does not panic");
@@ -177,7 +177,7 @@ impl ActiveClients {
         }
     }
 
-    /// Sends once on each connection, and connects again when it is closed.
+    /// Runs one turn of an etcd client: it sends once per connection, and reconnects if the member has closed it.
     fn act_as_etcd(&mut self, number: usize) {
         let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.observed;
         // A client that never reads does not notice the close.

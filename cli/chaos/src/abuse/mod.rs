@@ -1,9 +1,9 @@
 //! `ios-chaos abuse`: measures the slowdown of ordinary clients while many badly behaved clients connect to the leader.
 //!
 //! An open-loop load measures latency alternately without and with the abusive clients, so that other load on the
-//! machine affects both measurements alike. The result is good if the 99th percentile does not grow too much (the
-//! median of all turns), if idle connections stay open and connections that send garbage are closed, and if the memory
-//! of the member grows by no more than [`ClientLimits::cost`].
+//! machine affects both measurements alike. The benchmark passes under three conditions. The 99th percentile does not
+//! grow too much, judged by the median of all turns. Idle connections stay open, and connections that send garbage are
+//! closed. The memory of the member grows by no more than [`ClientLimits::cost`].
 
 mod clients;
 
@@ -34,14 +34,14 @@ use std::{net::SocketAddr, path::PathBuf};
 
 /// The number of file descriptors that this process needs besides those of the abusive connections.
 const OTHER_FILES: usize = 256;
-/// Timeout for the status of a member.
+/// Timeout for a status request to a member.
 const STATUS_TIMEOUT: Span = Span::millis(500);
-/// Timeout for the first leader of a new cluster.
+/// Timeout for a new cluster to elect its first leader.
 const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
 /// Bytes of memory that a member may need for one etcd client connection, excluding unread replies.
 const ETCD_BYTES: usize = 64 << 10;
-/// Bytes of memory for a reply that is never read. The allocator rounds its size up, and part of it waits for the
-/// socket.
+/// Bytes of memory for a reply that is never read. This exceeds the value's size, because the allocator rounds up and
+/// part of the reply also waits to be written to the socket.
 const UNREAD_BYTES: usize = LARGE_VALUE_SIZE + LARGE_VALUE_SIZE / 2;
 const WARM_UP: Span = Span::millis(500);
 

@@ -19,7 +19,7 @@ pub struct ThrottledCluster {
 }
 
 impl ThrottledCluster {
-    /// Starts the members in `root`, without a limit.
+    /// Starts the members in `root`. The bottleneck is not yet throttled.
     pub fn start(bottleneck: Bottleneck, root: &Path) -> Result<Self, CommandError> {
         let (mut members, relay) = members::prepare(root, 3, SETTINGS, 0)?;
         let disks = (bottleneck == Bottleneck::Disk).then(|| SlowDisks::prepare(root, members.ids()));

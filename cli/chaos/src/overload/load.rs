@@ -16,7 +16,7 @@ pub const PREFIX: &str = "bench/";
 /// The number of sessions. It is high enough that excess load reaches the cluster instead of queueing in the clients.
 const SESSIONS: usize = 64;
 const CONNECTIONS: usize = 8;
-/// Clients that measure the capacity: enough to keep the bottleneck busy, too few to overload it.
+/// The number of clients that measure the capacity: enough to keep the bottleneck busy, too few to overload it.
 const CAPACITY_CLIENTS: usize = 8;
 const CAPACITY_WARM_UP: Span = Span::secs(1);
 const CAPACITY_TIMEOUT: Span = Span::secs(10);
@@ -28,11 +28,11 @@ pub struct Audit {
     pub not_done_but_written: usize,
     /// Reported as done, but the key does not exist.
     pub done_but_missing: usize,
-    /// Refused on their only attempt, but reported as unknown.
+    /// Refused on the only attempt, but reported with an unknown outcome.
     pub refused_but_unknown: usize,
 }
 
-/// The outcomes of all writes, by their numbers.
+/// The sequence numbers of the writes, grouped by outcome.
 #[derive(Default)]
 struct Outcomes {
     done: Vec<u64>,

@@ -2,8 +2,8 @@
 //!
 //! A temporary cluster runs behind a bottleneck ([`cluster`]). A few clients in a closed loop measure its capacity.
 //! Then each step is an open loop at a multiple of that capacity ([`load`]), while another client refreshes a lease. At
-//! the end the keys are read back, and compared with the outcomes of the writes. [`report`] judges the steps, and
-//! [`plot`] draws them.
+//! the end the keys are read back, and compared with the outcomes of the writes. [`report`] checks the results of the
+//! steps, and [`plot`] draws them.
 
 mod cluster;
 mod load;
@@ -119,7 +119,7 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluste
         steps.push(Step { load, offered, writes: written?, refreshes, elections });
     }
     cluster.limit(None)?;
-    // Writes that are still queued take effect before this one.
+    // Writes that are still queued take effect before this put.
     reader.put(b"end", b"").map_err(unanswered)?;
     let audit = writers.audit(&reader.range(load::PREFIX).keys().map_err(unanswered)?);
     let limited = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };

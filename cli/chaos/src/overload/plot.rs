@@ -1,4 +1,4 @@
-//! Draws goodput and latency over the offered load, as SVG.
+//! Plots goodput and latency against the offered load, as SVG.
 
 use super::report::{Report, Step};
 use iosdb_core::Span;

@@ -75,7 +75,7 @@ impl Step {
 pub struct Report {
     /// The bottleneck and the load, in words.
     pub setup: String,
-    /// Writes per second in a closed loop.
+    /// The capacity in writes per second, measured with a closed loop.
     pub capacity: f64,
     /// The steps, in order of increasing load.
     pub steps: Vec<Step>,

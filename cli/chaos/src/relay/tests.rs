@@ -1,4 +1,4 @@
-//! Each link condition has its effect, and on one direction only.
+//! Tests that each link condition takes effect, and affects only one direction.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run in real time")]
 
@@ -8,7 +8,7 @@ use std::time::Instant;
 /// Both ends of a connection through the relay: n1 dials n0.
 struct RelayedPair {
     relay: Relay,
-    /// The ends of n1 and of n0.
+    /// The sockets of n1 and of n0, in that order.
     ends: [TcpStream; 2],
     listener: TcpListener,
 }

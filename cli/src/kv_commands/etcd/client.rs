@@ -35,7 +35,7 @@ pub struct EtcdClient {
     /// The read timeout while a call is pending.
     timeout: Span,
     watch: Option<ClientCall>,
-    /// The size of the next page, in keys. It halves when a reply is too large, and then grows again.
+    /// The size of the next page, in keys. It is halved when a reply is too large, and grows back afterwards.
     page: i64,
     received: Vec<u8>,
 }
@@ -64,7 +64,7 @@ impl EtcdClient {
         Ok(response.header.unwrap_or_default().revision)
     }
 
-    /// The first keys from `from` on as they were at a revision, and whether there are more.
+    /// One page of keys at `revision`, starting at `from`. Also returns whether more keys follow.
     pub fn page(&mut self, from: &Bytes, revision: i64) -> Result<(Vec<KeyValue>, bool), CallError> {
         loop {
             let limit = self.page;
@@ -85,7 +85,7 @@ impl EtcdClient {
         Ok(response.leases.iter().map(|lease| LeaseId(lease.id as u64)).collect())
     }
 
-    /// The TTLs of the given leases, without the expired ones.
+    /// The TTLs of the given leases. Expired leases are left out.
     pub fn ttls(&mut self, leases: &[LeaseId]) -> Result<Vec<(LeaseId, Span)>, CallError> {
         let mut ttls = Vec::new();
         for chunk in leases.chunks(CALLS_MAX) {
@@ -104,7 +104,7 @@ impl EtcdClient {
         Ok(ttls)
     }
 
-    /// Calls a method with each request, several at a time. Returns whether each has succeeded.
+    /// Calls a method once per request, with several calls in flight. Returns the result of each call.
     pub fn call_all(&mut self, path: &str, requests: &[impl Message]) -> Result<Vec<Result<(), CallError>>, CallError> {
         let mut results = Vec::new();
         for chunk in requests.chunks(CALLS_MAX) {
@@ -112,7 +112,8 @@ impl EtcdClient {
                 chunk.iter().map(|request| self.open(path, request)).collect::<Result<_, _>>()?;
             for call in calls {
                 match self.reply(call) {
-                    // Fails at once, because each remaining call would also wait for the timeout.
+                    // A lost connection fails the whole batch at once. Otherwise each remaining call would wait for the
+                    // timeout.
                     Err(error) if error.is_lost() => return Err(error),
                     result => results.push(result),
                 }

@@ -1,7 +1,7 @@
 //! `ios export --etcd`: copies the store to an etcd, with its leases, to roll back a migration.
 //!
-//! Both stores are compared key by key, and the differences are written, until a comparison finds none. The protocol of
-//! etcd cannot raise its revision, so the command ends by printing the `etcdutl` option that can.
+//! Both stores are compared key by key, and the differences are written, until a comparison finds none. etcd's API has
+//! no way to raise etcd's revision, so the command ends by printing an `etcdutl` option that does.
 
 use super::{
     COMPARISONS_MAX, CopyError, QUIET_PERIOD, after,
@@ -30,8 +30,8 @@ use iosdb_store::Part;
 use serde_json::json;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The gap between the last copied revision and the first revision that etcd will use. The revision of Ios keeps
-/// growing while its leases expire.
+/// The gap between the last copied revision and the first revision that etcd will use. A gap is needed because expiring
+/// leases keep raising the revision of Ios.
 const REVISION_MARGIN: u64 = 1_000_000_000;
 
 /// Makes the etcd at `url` equal to Ios.
@@ -77,11 +77,12 @@ struct Compared {
     /// The revision of Ios.
     revision: Revision,
     keys: u64,
-    /// Whether a difference indicates a client write. Lease expiry does not count.
+    /// Whether the comparison found a difference caused by a client's write. Differences from expired leases do not
+    /// count.
     has_changed: bool,
 }
 
-/// The keys of etcd that are not compared yet.
+/// The etcd keys that have not been compared yet.
 struct Remaining {
     page: VecDeque<KeyValue>,
     /// The first key after `page`. `None` at the end.
@@ -144,7 +145,8 @@ impl Export<'_> {
         Ok(Compared { revision: pages.revision, keys, has_changed })
     }
 
-    /// Deletes the remaining keys before `end`, or all. Returns whether one of them had no lease.
+    /// Deletes the remaining etcd keys before `end`, or all of them if `end` is `None`. Returns whether any deleted key
+    /// had no lease.
     fn delete_before(&mut self, in_etcd: &mut Remaining, end: Option<&[u8]>) -> Result<bool, CopyError> {
         let mut has_changed = false;
         loop {
@@ -161,7 +163,8 @@ impl Export<'_> {
         }
     }
 
-    /// Creates these leases in etcd with the same ids, unless they exist. Returns those that have ended in Ios.
+    /// Creates these leases in etcd with the same ids, unless they already exist there. Returns the leases that have
+    /// ended in Ios.
     fn grant(&mut self, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CopyError> {
         let (mut grants, mut ended) = (Vec::new(), BTreeSet::new());
         for lease in leases {

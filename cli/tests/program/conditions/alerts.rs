@@ -1,4 +1,5 @@
-//! Every condition has an alert, and every alert a section in the runbook. `cli/compat/prometheus.rs` evaluates them.
+//! Every condition has an alert, and every alert has a section in the runbook. `cli/compat/prometheus.rs` evaluates the
+//! alerts.
 
 use crate::fixture::pages::{alert_of, read};
 

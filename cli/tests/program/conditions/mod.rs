@@ -1,4 +1,4 @@
-//! Provokes each state of the table in `docs/runbook.md`, and checks its metric, log line and finding.
+//! Provokes each condition in the table of `docs/runbook.md`, and checks its metric, log line and finding.
 
 mod alerts;
 
@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Small files, because a faulty disk is slow to create them.
+/// Small segment files, because a faulty disk is slow to create them.
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
 /// The text that, according to the runbook, appears in the log and in the finding. Empty for warnings.
@@ -141,7 +141,7 @@ fn unwritable_disk_is_reported() {
 fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
     let cluster = on_faulty_disks(3, "");
     let id = cluster.leader();
-    // Only writes of the log hang, so the probe of the directory does not detect it.
+    // Only writes to the log hang, so the member's probe of its data directory does not detect the fault.
     set_fault(&cluster, &format!("/n{id}/log 0 -1"));
     let put = json!({"key": "YQ=="});
     eventually("a write succeeds there", || etcd(&cluster, id, "kv/put", &put)["header"].is_object());
@@ -322,7 +322,7 @@ fn exceeded_client_limits_are_reported() {
     ));
     let open = |bytes: &[u8]| {
         let mut socket = connect(cluster.client_address(0));
-        // The member may close the connection meanwhile.
+        // The write can fail, because the member might close the connection first.
         let _ = socket.write_all(&[&hello, bytes].concat());
         socket
     };

@@ -71,7 +71,7 @@ fn leader_is_found_despite_wrong_redirects() {
     assert_eq!(finds_the_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
     // Two nodes that name each other come first in the ring.
     assert!(finds_the_leader(&[names(1), names(0), nobody(), nobody(), nobody()], 4) <= 10);
-    // One node redirects to another that knows no leader, and that comes after or before it in the ring.
+    // Nodes redirect to a node that knows no leader. That node is first later, then earlier in the ring.
     assert!(finds_the_leader(&[names(1), nobody(), names(1), names(1), nobody()], 4) <= 10);
     assert!(finds_the_leader(&[nobody(), names(0), names(0), names(0), nobody()], 4) <= 10);
     // One node redirects to a node without a known endpoint, and the endpoints that are not identified are dead.
@@ -89,7 +89,8 @@ fn two_nodes_that_name_each_other_as_leader_cause_no_busy_loop() {
     assert_eq!(rig.script.matches("<- write").count(), 2, "{}", rig.script);
 }
 
-/// Most elections are short, so frequent retries succeed early. During a long election they would overload the cluster.
+/// Most elections are short, so the first retries are frequent. During a long election, frequent retries would overload
+/// the cluster.
 #[test]
 fn without_a_leader_attempts_back_off() {
     let mut rig = Harness::new(1);
@@ -223,7 +224,7 @@ fn an_announced_address_is_used_when_the_connection_breaks() {
 fn a_dead_learned_address_does_not_keep_the_client_from_the_given_ones() {
     let mut rig = Harness::new(2);
     rig.submit(1, Access::Read, Span::secs(3600)).report_members(&[(0, "x0"), (1, "x1")]).up(0);
-    // n1 leads at e1, and not at the reported address.
+    // The leader n1 is reachable at e1, not at its reported address.
     rig.refuse_read(0, 1, leader_is(1));
     assert_eq!(rig.client.links.current(), EndpointId(3));
     rig.down(3).reach(1).value(1, 1);
@@ -269,7 +270,7 @@ fn an_unknown_address_of_the_leader_is_asked_for_again() {
     assert_eq!(rig.members_requests(0), 3, "the address is known now");
 }
 
-/// A lost members response is requested again while no leader is known, because another member may know one.
+/// A lost `Members` request is repeated even while no leader is named, because another member might know one.
 #[test]
 fn lost_members_response_is_retried_without_a_leader() {
     let mut rig = Harness::new(1);
@@ -329,7 +330,7 @@ fn operations_time_out_as_not_done_if_all_endpoints_are_dead() {
 }
 
 #[test]
-fn failing_connections_are_given_up_and_attempts_back_off() {
+fn hanging_connection_attempts_time_out_and_back_off() {
     let mut rig = Harness::new(3);
     rig.submit(1, Access::Read, Span::secs(3600));
     for _ in 0..200 {
@@ -367,7 +368,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
         }
     }
     assert_eq!(tries, [100, 200, 400, 800].map(Span::millis));
-    // The next answer may take twice as long as this one.
+    // The timeout is now twice the latency of this answer.
     rig.read(2);
     assert_eq!(timeout(&rig), Span::millis(1400));
     rig.value(0, 2).read(3);

@@ -1,7 +1,7 @@
 //! A randomised test against a hostile cluster: it breaks connections, loses and delays requests, changes leaders, and
-//! drops sessions. A member of another cluster may answer at its endpoints. Its only guarantee is that no message
-//! arrives twice on a connection. In the end, the executed requests are compared with the outcomes that the client
-//! reported.
+//! drops sessions. A member of another cluster sometimes answers at its endpoints. The only guarantee is that no
+//! message arrives twice on a connection. In the end, the executed requests are compared with the outcomes that the
+//! client reported.
 
 use super::*;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -182,8 +182,8 @@ impl World {
                 self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
             } else if !self.chance(10) {
                 self.lives += 1;
-                // Until the client has a cluster, only one of several endpoints may lead to a foreign cluster. With a
-                // single endpoint any cluster is right.
+                // Until the client has a cluster, the test puts a foreign member only at e0, and only if several
+                // endpoints were given. A client with a single endpoint would accept any cluster.
                 let may_be_foreign = endpoint == 0 && self.told > 1 || self.client.cluster().is_some();
                 let foreign = may_be_foreign && self.chance(6);
                 self.foreign += u64::from(foreign);
@@ -280,7 +280,8 @@ impl World {
         }
     }
 
-    /// Elects another node. Requests that the old leader accepted may still be executed, whatever it answered.
+    /// Elects another node. Requests that the old leader accepted might still be executed, whatever the old leader
+    /// answered.
     fn depose(&mut self) {
         self.leader = random_below(&mut self.rng, NODES as u64) as usize;
         for mut pending in core::mem::take(&mut self.log) {

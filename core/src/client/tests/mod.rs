@@ -120,13 +120,13 @@ impl Harness {
         self.step(&format!("submit {operation} {mode} read"), input)
     }
 
-    /// A connection is up, and nothing was received on it yet.
+    /// Reports that a connection is up. Nothing is received on it yet.
     fn connect(&mut self, endpoint: usize) -> &mut Self {
         self.step(&format!("e{endpoint} is up"), ClientInput::Connected { endpoint: EndpointId(endpoint) })
     }
 
-    /// A connection is up, and the member has identified itself. The member's id equals the endpoint's number. The
-    /// script shows the usual greeting as one line.
+    /// Reports that a connection is up, and lets the member identify itself. The member's id equals the endpoint's
+    /// number. The script shows the usual greeting as one line.
     fn up(&mut self, endpoint: usize) -> &mut Self {
         self.up_as(endpoint, endpoint as u8)
     }
@@ -310,7 +310,7 @@ impl Harness {
         self.step("close", ClientInput::Close { deadline })
     }
 
-    /// Connected to e0 as n0, with session 1/0 open and o0 sent as its first write. None of that is in the script.
+    /// Connects to n0 at e0, opens session 1/0, and sends o0 as its first write. The script omits these steps.
     fn in_session(&mut self) -> &mut Self {
         self.write(0).up(0).registered(0, 1);
         assert!(self.script.ends_with("  e0 <- write 1/0 #1 acked 0: p0\n"), "{}", self.script);

@@ -65,7 +65,7 @@ fn h15_a_refusal_after_a_timeout_leaves_the_outcome_unknown() {
 #[test]
 fn h15_a_late_refusal_of_an_earlier_try_settles_nothing_while_another_is_open() {
     let mut rig = Harness::new(2);
-    // A second write keeps e0 in use, and the first one is lost on a connection that is not silent.
+    // A second write keeps e0 in use, so the first write's attempt is lost although its connection stays open.
     rig.in_session();
     rig.pass(Span::millis(500)).write(1).progress(0, false).pass(Span::millis(500)).up(1).wake();
     rig.refuse_write(0, 1, NOBODY_LEADS).refuse_write(1, 1, NOBODY_LEADS).pass(Span::secs(20));
@@ -145,7 +145,7 @@ fn h15_invalid_after_a_lost_try_is_unknown_and_without_one_not_done() {
 }
 
 #[test]
-fn h15_a_deposed_leader_may_have_left_the_write_behind() {
+fn h15_a_write_refused_by_a_deposed_leader_is_unknown() {
     let mut rig = Harness::new(1);
     rig.in_session();
     rig.refuse_write(0, 1, Refusal::Deposed { leader: None }).wake().refuse_write(0, 1, NOBODY_LEADS);
@@ -242,7 +242,7 @@ fn participant_read_retries_as_leader_read_and_stale_read_stays_stale() {
 }
 
 #[test]
-fn a_write_refused_by_a_full_store_is_not_done_at_once() {
+fn a_write_refused_by_a_full_store_ends_immediately_as_not_done() {
     let mut rig = Harness::new(1);
     rig.in_session();
     rig.refuse_write(0, 1, Refusal::Full { limit: 1000 });

@@ -68,7 +68,7 @@ fn write_carries_its_timeout_and_honours_retry_after() {
 }
 
 #[test]
-fn a_refused_write_is_not_done_as_soon_as_no_retry_fits() {
+fn a_refused_write_ends_as_not_done_if_no_retry_fits_before_its_deadline() {
     let mut rig = Harness::new(3);
     rig.in_session().written(0, 1, 1).submit(1, Access::Write, Span::millis(700));
     rig.refuse_write(0, 2, BUSY).check(expect![[r#"
@@ -111,7 +111,7 @@ fn retries_stay_within_their_budget_and_keep_the_session_and_the_leader() {
 }
 
 #[test]
-fn a_refused_write_does_not_hold_up_the_mark_unless_an_attempt_was_lost() {
+fn a_refused_write_releases_its_sequence_number_unless_an_attempt_was_lost() {
     let mut rig = Harness::new(1);
     rig.in_session().write(1).write(2).refuse_write(0, 2, Refusal::Deposed { leader: None }).tick();
     rig.refuse_write(0, 1, BUSY).refuse_write(0, 2, BUSY).written(0, 1, 3).pass(Span::secs(1)).check(expect![[r#"

@@ -26,7 +26,7 @@ fn the_first_write_opens_a_session_and_a_read_needs_none() {
 }
 
 #[test]
-fn writes_beyond_the_window_wait_and_the_mark_rises_without_gaps() {
+fn writes_beyond_the_in_flight_limit_wait_and_acked_advances_without_gaps() {
     let mut rig = Harness::new(1);
     rig.in_session();
     rig.write(1).write(2).written(0, 1, 2).written(0, 1, 1).write(3);
@@ -188,7 +188,8 @@ fn an_idle_session_is_kept_alive() {
 fn a_write_replaces_a_keep_alive() {
     let mut rig = Harness::new(1);
     rig.in_session().written(0, 1, 1);
-    // A keep-alive is due by now, but the write comes first. A session opened late needs a keep-alive at once.
+    // A keep-alive is due by now, but the write comes first. The same holds for a session whose registration is
+    // answered late.
     rig.now = Time::ZERO + Span::millis(9_900);
     rig.down(0)
         .write(1)
@@ -393,8 +394,8 @@ fn f19_the_first_write_of_every_session_is_number_one() {
 fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
     let mut before = Harness::new(1);
     before.in_session().check(expect![""]);
-    // The next run of the client has the same seed, tags and numbers, and no memory. Requests of the previous run may
-    // still be answered, in its own session.
+    // The next run of the client has the same seed, tags and numbers, and remembers nothing. Answers to the previous
+    // run might still arrive, but they name the old session.
     let mut rig = Harness::new(1);
     rig.write(9).up(0).written(0, 1, 1).registered(0, 7).written(0, 1, 1).written(0, 7, 1);
     rig.check(expect![[r#"

@@ -1,5 +1,5 @@
-//! Corruption after a crash. Every record that an incarnation found and acknowledged must still be reported as unknown
-//! if it is corrupted later, or be covered by a loss if its slot is gone too. A second opening must not confuse torn
+//! Corruption after a crash. If a record that an incarnation recovered and acknowledged is corrupted later, it must be
+//! reported as unknown. If its slot is gone too, it must be covered by a loss. A second opening must not confuse torn
 //! and corrupt records.
 
 use super::{

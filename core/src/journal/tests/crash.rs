@@ -31,8 +31,8 @@ struct Atom {
 pub(super) struct Grain {
     /// Number of atoms into which a record, slot or block is torn.
     pub(super) parts: usize,
-    /// Number of an operation's first atoms that are lost or kept independently. The remaining atoms share the fate of
-    /// the last independent one.
+    /// How many atoms at the start of an operation are lost or kept independently. The remaining atoms share the fate
+    /// of the last independent one.
     pub(super) free: usize,
 }
 
@@ -118,8 +118,8 @@ impl Cached {
         states
     }
 
-    /// Simulates an interrupted file creation: the file is absent, has part of its header, or is complete but not
-    /// reported.
+    /// Simulates an interrupted file creation: the file is absent, has part of its header, or is complete but its
+    /// completion was not reported.
     fn create_partly(&mut self, file: FileId, size: u64, head: &Bytes, how_far: usize) {
         let (size, head) = match how_far {
             0 => return,
@@ -491,7 +491,7 @@ pub(super) fn work_on_used_segments() -> Vec<Act> {
 }
 
 #[test]
-fn a_reused_segment_shows_no_old_records() {
+fn a_reused_segment_yields_no_old_records() {
     let work = work_on_used_segments();
     let fine = Grain { parts: 2, free: 5 };
     let explored = Explorer::explore_all(&options(4, 4 << 10), vec![(work.clone(), fine)]);

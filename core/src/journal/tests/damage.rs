@@ -35,7 +35,7 @@ impl Disk {
         Rc::make_mut(self.files.get_mut(file).expect("a file that exists"))
     }
 
-    /// The used bytes of segments, and some unused ones.
+    /// The positions of all non-zero bytes in segments, and of some zero bytes.
     fn significant_bytes(&self) -> Vec<(FileId, u64)> {
         let segments = self.files.iter().filter(|(file, _)| **file != FileId::Identity);
         let bytes = segments.flat_map(|(file, bytes)| {
@@ -65,7 +65,8 @@ fn rich_disk(options: &JournalOptions) -> Harness {
     harness
 }
 
-/// Checks that the state recovered from a damaged disk is true, and complete where it claims to be.
+/// Checks that the state recovered from a damaged disk is correct, and that nothing is missing unless recovery reports
+/// it.
 pub(super) fn check_recovered(
     clean: &Recovered,
     written: &[(Index, Batch)],
@@ -173,7 +174,7 @@ fn damaged_blocks_of_any_size_are_detected() {
                     damages.push(Damage::Fill { file, offset, length, byte: 0xA5 });
                 }
                 if length <= 4096 {
-                    // Zeros in table and data at once look like records that were never written.
+                    // Only up to one block: zeros over both table and data look like unwritten records.
                     damages.push(Damage::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {

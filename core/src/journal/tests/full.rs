@@ -136,7 +136,7 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
 }
 
 #[test]
-fn a_full_disk_under_an_abandoned_snapshot_does_not_stop_the_member() {
+fn a_disk_full_error_for_an_abandoned_snapshot_does_not_stop_the_member() {
     let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
     harness.draft_and_abandon();
     assert!(harness.fail(DiskError::Full).is_ok());
@@ -171,7 +171,7 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
 }
 
 #[test]
-fn the_wait_for_the_disk_is_measured() {
+fn journal_is_behind_while_many_bytes_wait_for_a_full_disk() {
     let mut harness = half_full();
     harness.fail(DiskError::Full).unwrap();
     assert!(!harness.journal.is_behind());
@@ -210,7 +210,7 @@ fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_i
 
 #[test]
 fn every_other_disk_error_stops_the_member() {
-    // Any other error stops the node, and so does a full disk during a group commit.
+    // Any error other than a full disk stops the node, and so does a full disk during a group commit.
     let fault = |error| Err(Fault::Disk { file: FileId::Segment(2), error });
     assert_eq!(half_full().fail(DiskError::Io), fault(DiskError::Io));
     assert_eq!(half_full().fail(DiskError::ReadOnly), fault(DiskError::ReadOnly));

@@ -127,7 +127,7 @@ struct Harness {
     pending: VecDeque<Output>,
     /// Every batch ever appended, with its index.
     written: Vec<(Index, Batch)>,
-    /// Number of segment files created in this incarnation, without reused ones.
+    /// Number of segment files created in this incarnation, not counting reused ones.
     made: usize,
 }
 

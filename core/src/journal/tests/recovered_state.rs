@@ -201,7 +201,7 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
     );
 }
 
-/// Damages header and slot of one record of a sealed log, so that nothing identifies it.
+/// Damages header and slot of one record of a sealed log, so that it cannot be identified.
 fn lose(disk: &mut Disk, segment: u64, records: u32, ordinal: u32) {
     let file = FileId::Segment(segment);
     let record = footprint(batch(1001, 8).bytes().len() as u64);
@@ -246,8 +246,8 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
     assert_eq!(harness.recovered.identity.incarnation, Incarnation(5));
 }
 
-/// A record that was lost and repaired, and one that is corrupted afterwards, look the same. Only an index up to the
-/// commit index without a committed batch shows the difference.
+/// A record that is corrupted after a repair looks like a repaired loss. The only difference is that some index at or
+/// below the commit index has no committed batch.
 #[test]
 fn corruption_after_repair_is_a_new_loss() {
     let options = options(32, 4096);
@@ -361,7 +361,8 @@ fn eager_seal_identifies_corrupt_record_once_acknowledged() {
     assert_eq!(describe(&harness.reopen(&eager).recovered), "commit index 0\n1: unknown in 1.n1");
 }
 
-/// The same with lazy sealing, after the idle time. Before that, a single damaged record counts as torn.
+/// With lazy sealing, a corrupt record is identified only after the idle time. Before that, a single damaged record
+/// counts as torn.
 #[test]
 fn lazy_seal_identifies_corrupt_record_after_idle_time() {
     let options = options(32, 4096);

@@ -92,7 +92,7 @@ fn next_segment_is_preallocated_at_half_full() {
     assert!(!harness.disk.files.contains_key(&FileId::Segment(2)));
     harness.rounds([accepted(1, 4)]);
     assert!(harness.disk.files.contains_key(&FileId::Segment(2)));
-    // No client waits for that record.
+    // Half full by bytes. No record is waiting for the new segment.
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
     harness.flush();

@@ -1,20 +1,20 @@
 //! An index of intervals of keys: finds the watches that a change affects.
 //!
 //! It is an implicit interval tree. The intervals are sorted by their first key, and the middle of each slice is the
-//! root of that slice's subtree. Each root knows the farthest end in its subtree, so a search skips all subtrees that
-//! end before the key. New intervals wait in a short unsorted list, because each rebuild takes time in proportion to
-//! the whole index.
+//! root of that slice's subtree. Each root stores which interval in its subtree ends last, so a search skips all
+//! subtrees that end before the key. New intervals wait in a short unsorted list, because each rebuild takes time in
+//! proportion to the whole index.
 
 use crate::service::KeyRange;
 use alloc::{collections::BTreeSet, vec::Vec};
 
-/// Equal intervals share one entry.
+/// An interval of keys and its watchers. Equal intervals share one entry.
 #[derive(Clone, Debug)]
 struct Interval<W> {
     keys: KeyRange,
     /// The set may be empty until the next rebuild.
     watchers: BTreeSet<W>,
-    /// The position of the interval with the farthest end in the subtree whose root is this interval.
+    /// The position of the interval that ends last, within the subtree rooted at this interval.
     farthest: usize,
     /// The number of the last search that found this interval.
     found_in: u64,
@@ -95,13 +95,13 @@ impl<W: Ord + Copy> KeyIndex<W> {
     fn rebuild(&mut self) {
         self.sorted.append(&mut self.recent);
         self.sorted.retain(|interval| !interval.watchers.is_empty());
-        // The old part is sorted already, which this sort makes use of.
+        // The old part is already sorted, which makes this sort fast.
         self.sorted.sort_by(|one, other| one.keys.cmp(&other.keys));
         self.empty = 0;
         self.measure(0, self.sorted.len());
     }
 
-    /// Finds the farthest end in the subtree `begin..end`, and in every subtree within it.
+    /// Sets `farthest` for the subtree `begin..end`, and for every subtree within it.
     fn measure(&mut self, begin: usize, end: usize) -> Option<usize> {
         if begin == end {
             return None;
@@ -119,8 +119,8 @@ impl<W: Ord + Copy> KeyIndex<W> {
     }
 }
 
-/// A search that finds each interval once. Many keys may change at one revision, and many watchers may share an
-/// interval, so their product could exceed all memory.
+/// A search that reports each interval only once. Many keys may change at one revision, and many watchers may share an
+/// interval, so one result for each key and watcher could exceed all memory.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
 }

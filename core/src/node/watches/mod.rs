@@ -1,4 +1,4 @@
-//! The watches of this node's clients: the events that they get, and when.
+//! The watches of this node's clients: which events they get, and when.
 //!
 //! A watch is a position in the service's history, not a queue. So a slow client costs no memory, and a watch survives
 //! a restored snapshot. It is in one of two states:
@@ -38,7 +38,7 @@ use index::KeyIndex;
 
 /// The approximate memory limit for all watches of a node, in bytes. Further watches are refused.
 const BYTES_MAX: usize = 256 << 20;
-/// Bytes that a watch takes besides its request.
+/// Bytes of memory that a watch uses in addition to its request.
 const WATCH_BYTES: usize = 400;
 /// Maximum bytes of events in one response. The events of the last revision may exceed the limit.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
@@ -48,7 +48,8 @@ const EVENTS_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 const BYTES_PER_STEP: usize = 1 << 20;
 /// Each watch that is served is charged this many bytes of [`BYTES_PER_STEP`], even if it has no events.
 const SERVED_MIN: usize = 128;
-/// A watch that is still behind after being served is charged this many more bytes, because it has read many changes.
+/// A watch that is still behind after being served is charged this many extra bytes, because it has scanned many
+/// changes.
 const LONG_READ: usize = BYTES_PER_STEP / 8;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
@@ -85,17 +86,18 @@ struct Watch {
     caller: Caller,
     request: Bytes,
     keys: KeyRange,
-    /// Every event before this revision was sent. In a synced watch, it may lag behind the current revision.
+    /// Every event before this revision has been sent. In a synced watch, this field may lag behind the current
+    /// revision.
     next: Revision,
-    /// How many changes of revision `next` are read already, if it is sent in parts.
+    /// How many changes of revision `next` have already been read, if that revision is sent in parts.
     offset: u64,
     is_behind: bool,
     is_queued: bool,
     /// A response is due even without events.
     is_response_due: bool,
-    /// The flow-control credit in bytes. Negative after a large revision.
+    /// The flow-control credit in bytes. A large revision may make it negative.
     credit: i64,
-    /// The last `next` that the client knows.
+    /// The last value of `next` that was sent to the client.
     reported: Revision,
 }
 
@@ -180,7 +182,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Adds to the credit of a watch, and asks for a response.
+    /// Adds to the credit of a watch, and schedules a response even if there are no events.
     pub fn add_credit(&mut self, id: WatchId, credit: u32) -> Result<(), Refusal> {
         let watch = self.watches.get_mut(&id).ok_or(Refusal::Expired)?;
         watch.credit = watch.credit.saturating_add(credit.into());
@@ -211,7 +213,7 @@ impl Watches {
         }
     }
 
-    /// A client's send buffer is full (`open` is false) or has drained.
+    /// Records that a client's send buffer is full (`open` is false) or has drained.
     pub fn set_flow(&mut self, connection: ConnectionId, open: bool) {
         if !open {
             self.slow.insert(connection);
@@ -263,7 +265,7 @@ impl Watches {
         }
     }
 
-    /// Some changes after `seen` are compacted, so every watch has to read the history.
+    /// Marks every watch as behind. Some changes after `seen` are compacted, so every watch has to read the history.
     fn fall_behind(&mut self, revision: Revision) {
         let first = self.seen.next();
         self.seen = revision;
@@ -352,8 +354,8 @@ impl Watches {
     }
 
     /// Sends a progress notification to a synced watch once the last revision that its client knows is in the older
-    /// half of the history. So the client's next watch can continue from there. The number of these responses grows
-    /// only with the logarithm of the number of changes.
+    /// half of the history. So after a reconnect the client can resume from a revision that is not compacted. The
+    /// number of these notifications grows only with the logarithm of the number of changes.
     fn report_progress<S: Service>(&mut self, service: &S) {
         let middle = Revision(service.oldest().0.midpoint(self.seen.0));
         let is_late = |watch: &Watch| !watch.is_behind && watch.reported < middle;
@@ -391,7 +393,8 @@ impl Watch {
                 *sent = Some(CachedResponse { request: self.request.clone(), from, next, events: events.clone() });
             }
             (self.next, self.offset) = (next.revision, next.offset);
-            // The client waits for the end of a fragmented revision, even if that has no more events.
+            // The client is waiting for the end of a fragmented revision, even if the rest of that revision has no
+            // events.
             self.is_response_due |= from.offset > 0;
             self.is_behind = self.next <= service.revision();
         } else if !self.is_behind {

@@ -1,4 +1,5 @@
-//! A random test: watches with all sorts of clients over a service that changes, is compacted and is replaced.
+//! A randomized test of watches, with many kinds of clients, on a service that changes, is compacted and is replaced by
+//! snapshots.
 
 use super::*;
 use crate::service::{Access, Applied, Captured, KeyRange, RequestError};
@@ -11,7 +12,8 @@ use rand_chacha::{
 /// A change: its revision, key and value.
 type Change = (Revision, Vec<u8>, Vec<u8>);
 
-/// A service whose only state is its history. A watch is two bytes: its first key, and the end of its keys.
+/// A service whose only state is its history. A watch request is two bytes: the first key, and the exclusive end of the
+/// range.
 struct Changes {
     history: Vec<Change>,
     revision: Revision,

@@ -1,14 +1,15 @@
 //! Decides which timestamps of leaders advance log time.
 //!
 //! A leader computes its stamps as the log time after executing some index, `since`, plus the time elapsed on its own
-//! clock. It does not know stamps that another leader issued after that index. Two leaders may have started from the
-//! same log time, one of them long ago and without followers. If the log then contains batches of both, one leader's
-//! stamp would age a session registered under the other leader by time that passed before the session existed (H17).
+//! clock. It does not know the stamps that another leader issued after that index. Two leaders might have started from
+//! the same log time, and one of them might have been running for a long time without followers. If the log then
+//! contains batches of both, that leader's stamp would make log time jump. A session registered under the other leader
+//! would then be charged for time that passed before it existed (H17).
 //!
 //! So a stamp counts only if every batch between `since` and the stamp's own batch comes from the same leader. In a
 //! recovered range that mixes batches of several leaders, log time stands still; it continues with the next leader.
-//! Batches that a leader proposes and executes while it leads always count. So the difference in log time between two
-//! batches never exceeds the time that passed between their proposals.
+//! A stamp always counts if its leader both proposes and executes the batch while it leads. So the difference in log
+//! time between two batches never exceeds the time that passed between their proposals.
 
 use crate::{
     batch::Stamp,

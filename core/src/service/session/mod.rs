@@ -12,18 +12,18 @@
 //!                                ^
 //!                                mark: the highest `acked` received; it never decreases
 //! ```
-//! A client decides itself what it acknowledges. If it acknowledges requests that have not arrived, it abandons them:
-//! copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do nothing more
-//! except expire.
+//! The client chooses which sequence numbers it acknowledges. If it acknowledges requests that have not arrived, it
+//! abandons them: copies that arrive later are stale and never executed. With a mark of `u64::MAX` the session can do
+//! nothing more except expire.
 //!
 //! **Log time** advances only by the stamps of client batches, and never goes back; [`StampFilter`] decides which
 //! stamps count. A session expires after `ttl` of log time without a request. It expires at the start of the first
 //! batch that moves log time that far, so a request of the session in that same batch is too late. Replicas that have
 //! applied the same batches therefore have the same sessions.
 //!
-//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. It does not evict the
-//! session that has been silent longest, because that session's client may be waiting for an answer, and a flood of new
-//! sessions must not make outcomes unknown for all others. Abandoned sessions expire after `ttl`. Kept replies of up to
+//! **Bounds.** There are at most [`SESSIONS_MAX`] sessions. A further `Register` is refused. The session that has been
+//! silent longest is not evicted, because its client might be waiting for an answer, and a flood of new sessions must
+//! not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept replies of up to
 //! [`BRIEF_MAX`](super::BRIEF_MAX) bytes are stored in their slot; longer ones share [`CACHED_REPLY_BYTES_MAX`]. The
 //! replies of one batch take at most [`BATCH_REPLY_BYTES_MAX`] bytes, plus one reply.
 //!
@@ -331,8 +331,8 @@ impl<S: Service> Machine<S> {
         self.sessions.len()
     }
 
-    /// The earliest log time at which a session or anything in the service may expire; `None` if nothing can. The
-    /// leader proposes ticks until log time reaches it.
+    /// The earliest log time at which a session or anything in the service could expire; `None` if nothing can. The
+    /// leader proposes empty batches until log time reaches it.
     pub fn next_expiry(&self) -> Option<Time> {
         Time::earlier(self.sessions.next_expiry(), self.service.next_expiry())
     }

@@ -1,4 +1,5 @@
-//! The reply window of one session: which of its requests were executed, and their replies.
+//! The reply window of one session: the sequence numbers just above its acknowledged mark, with the replies to those
+//! that were executed.
 
 use crate::{
     ids::{Revision, Sequence},
@@ -35,9 +36,9 @@ pub(super) enum Lookup<'a> {
     Stale,
     /// Executed, above the mark.
     Cached(&'a CachedReply),
-    /// Not executed, within the window.
+    /// Not executed, within the reply window.
     New,
-    /// Beyond the window, so it may not be executed.
+    /// Beyond the reply window, so it must not be executed.
     OutOfWindow,
 }
 
@@ -165,8 +166,8 @@ impl Replies {
         self.put(slot, sequence, revision, payload);
     }
 
-    /// Restores a reply from a snapshot. Returns false if the reply is invalid: beyond the window, out of order, or
-    /// longer than `room`.
+    /// Restores a reply from a snapshot. Returns false if the reply is invalid: beyond the reply window, out of order,
+    /// or longer than `room`.
     pub fn restore(&mut self, sequence: Sequence, revision: Revision, reply: &[u8], room: usize) -> bool {
         let Some(slot) = self.slot(sequence).filter(|slot| *slot >= self.slots.len()) else { return false };
         let Some(payload) = Payload::new(reply, room) else { return false };
@@ -197,7 +198,7 @@ impl Replies {
         }
     }
 
-    /// The slot of `sequence`, if it is within the window.
+    /// The slot of `sequence`, if it is within the reply window.
     fn slot(&self, sequence: Sequence) -> Option<usize> {
         let ahead = sequence.0.checked_sub(self.mark.0)?.checked_sub(1)?;
         (ahead < IN_FLIGHT_MAX as u64).then_some(ahead as usize)

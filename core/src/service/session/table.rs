@@ -12,7 +12,7 @@ use crate::{
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 
-/// Maximum number of open sessions. Each takes about 4 KiB if its window is full of short replies.
+/// Maximum number of open sessions. Each takes about 4 KiB if its reply window is full of short replies.
 pub const SESSIONS_MAX: usize = 1 << 16;
 
 /// Maximum bytes of long replies kept over all sessions.
@@ -21,7 +21,7 @@ pub const CACHED_REPLY_BYTES_MAX: usize = 64 << 20;
 /// The open sessions.
 ///
 /// - `due` has one entry for each session, at or before its expiry. Requests are far more frequent than expiries, so an
-///   entry moves only when its time is reached.
+///   entry is rescheduled only when its time is reached, not on every request.
 /// - `sum` is the sum of the sessions' hashes, and `kept_bytes` is the total size of their long replies in bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sessions {

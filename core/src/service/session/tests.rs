@@ -72,7 +72,7 @@ impl Log {
         self.long_request(session, sequence, acked, 0)
     }
 
-    /// A request for a reply of this many hundred bytes.
+    /// A request whose reply is padded with `hundreds` times 100 bytes.
     fn long_request(&self, session: usize, sequence: u64, acked: u64, hundreds: u8) -> Command {
         let payload = Bytes::copy_from_slice(&[hundreds, session as u8, sequence as u8]);
         let session = self.sessions[session];
@@ -126,7 +126,7 @@ fn replies_of_any_length_are_repeated_byte_for_byte() {
 fn a_window_of_requests_executes_in_any_order_and_each_once() {
     let mut log = Log::new(1);
     let window = IN_FLIGHT_MAX as u64;
-    // 5 is coprime to 64, so every sequence number comes up once, far from in order.
+    // 5 is coprime to 64, so every sequence number comes up once, in a shuffled order.
     let order: Vec<u64> = (0..window).map(|step| step * 5 % window + 1).collect();
     for (nth, &sequence) in (1..).zip(&order) {
         let request = log.request(0, sequence, 0);
@@ -234,7 +234,8 @@ fn stamp_of_stale_leader_does_not_age_sessions() {
             log.apply_of(stamp(first, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
         ));
-        // This leader started from the same log time, longer ago. Its proposal is valid, but its stamp does not count.
+        // The other leader started from the same log time, but earlier in real time. Its proposal is valid, but its
+        // stamp does not count.
         assert_eq!(log.apply_of(stamp(other, 0, 500), &[]), []);
         assert_eq!(log.apply_of(stamp(other, 0, 700), &[]), []);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(10), 1));
@@ -401,7 +402,7 @@ fn f19_no_small_number_counts_as_seen() {
         let request = log.request(session, 1, 0);
         assert_eq!(log.one(request), reply(1 + session as u64, true), "the first request there is");
     }
-    // Zero is the mark of a client that has received no answer. No request has it as its number, so nothing is
+    // Zero is the mark of a client that has received no answer. Zero is not a valid sequence number, so nothing is
     // executed.
     let request = log.request(0, 0, 0);
     assert_eq!(log.one(request), CommandResult::Stale);

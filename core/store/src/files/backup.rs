@@ -27,7 +27,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 pub const FORMAT: &str = "ios-backup-2";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
-/// The length of the part before the checksum is a multiple of this.
+/// The bytes before the checksum are padded to a multiple of this length.
 const BLOCK: u64 = 512;
 
 /// The first line.

@@ -49,7 +49,7 @@ pub struct Claim {
     lease: LeaseKeeper,
     waiter: Option<Waiter>,
     give_up: Time,
-    /// The last report about its state.
+    /// The last report about the claim's state.
     reported: Option<Report>,
     is_finished: bool,
 }

@@ -1,10 +1,10 @@
-//! A contender for a lock or an election whose lease the caller keeps alive. This is what etcd's `Lock` and `Campaign`
-//! do for their clients, so it follows etcd where a [`Claim`](super::Claim) differs:
+//! A contender for a lock or an election, with a lease that the caller keeps alive. It does what etcd's `Lock` and
+//! `Campaign` do for their clients, so it follows etcd in these points, where a [`Claim`](super::Claim) differs:
 //!
-//! - Every older key below the name is ahead of it, even one without a lease.
-//! - A key that exists already gets the new value while it waits.
-//! - If its key is deleted, it has lost, and does not queue again.
-//! - Once it has won, the lease's owner is responsible for the key.
+//! - Every older key below the name is ahead of the contender, even one without a lease.
+//! - If the contender's key already exists, it gets the new value even while the contender waits.
+//! - If the key is deleted, the contender has lost, and does not queue again.
+//! - Once the contender has won, the lease's owner is responsible for the key.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Target,
@@ -23,7 +23,7 @@ use iosdb_core::{
 /// the same lease.
 const RELEASE_TIMEOUT: Span = Span::secs(600);
 
-/// The state of a contender. Changes only with the outcome of a request, and with [`RecipeInput::Release`].
+/// The state of a contender. It changes only on the outcome of a request, and on [`RecipeInput::Release`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContenderState {
     /// The contender has written nothing.

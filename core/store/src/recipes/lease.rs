@@ -1,9 +1,10 @@
 //! Obtains a lease, refreshes it, and revokes it in the end.
 //!
-//! The client chooses the id. So when the outcome of the grant is unknown, a refresh of that id tells whether the lease
-//! exists. Each id is granted only once: if the lease does not exist, the next grant has another id. So an id always
-//! means the same lease, and a refresh that finds it proves that the lease and its keys have not ended in between. A
-//! grant that is executed after the client has abandoned it leaves a lease without keys, which expires.
+//! The client chooses the lease id. So when the outcome of the grant is unknown, a refresh of that id tells whether the
+//! lease exists. Each id is granted only once: if the lease does not exist, the next grant uses a new id. So an id
+//! always means the same lease, and a successful refresh proves that the lease and its keys have existed without
+//! interruption. If a grant is executed after the client has abandoned it, it leaves a lease without keys, which
+//! expires.
 
 use super::requests::{Answer, Requests, StepContext, unexpected};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
@@ -27,7 +28,7 @@ pub(super) struct LeaseKeeper {
     requests: Requests,
     /// The lease is held until this time. Zero before it is known to exist.
     until: Time,
-    /// When the first refresh after the last acknowledged one was sent.
+    /// When the oldest refresh that is not acknowledged yet was sent.
     unacknowledged_since: Option<Time>,
     rng: ChaCha8Rng,
 }
@@ -36,7 +37,7 @@ pub(super) struct LeaseKeeper {
 enum LeaseStage {
     Grant,
     Refresh,
-    /// Revoke the lease, with this deadline. By then the lease has expired anyway.
+    /// Keep trying to revoke the lease until this deadline. By then the lease has expired anyway.
     Revoke(Time),
     Finished,
 }
@@ -60,7 +61,7 @@ impl LeaseKeeper {
         self.until
     }
 
-    /// When the lease counts as unconfirmed unless an answer arrives.
+    /// The time at which the lease becomes unconfirmed, unless an answer arrives first.
     pub fn unconfirmed_at(&self) -> Time {
         self.unacknowledged_since.map_or(Time::NEVER, |sent| sent + self.refresh_interval())
     }
@@ -114,7 +115,7 @@ impl LeaseKeeper {
         self.requests.submit(context, ExecutionMode::Write, Bytes::from(encode_list(&[operation])), timeout);
     }
 
-    /// Processes an outcome, if it is that of the pending request. An error means that no lease can be obtained.
+    /// Processes an outcome if it belongs to the pending request. An error means that no lease can be obtained.
     pub fn complete(
         &mut self,
         context: &mut StepContext,

@@ -12,12 +12,13 @@
 //! A queue needs no recipe: [`Operation::PutSequential`] appends an item, and [`Operation::Delete`] of the prefix with
 //! limit 1 takes the first one atomically. A counter is [`Operation::Increment`].
 //!
-//! # Held by the clock
+//! # How long a lease is held
 //! The store ends a lease when its time to live has passed in log time since the last refresh. The client cannot see
-//! that, so it counts on its own monotonic clock: the lease is held until 99 % of the time to live have passed since
-//! the last acknowledged refresh was *sent*. The refresh was executed later than that, so the client stops first, as
-//! long as the clocks of client and members differ by less than 1 %. The application must stop by itself at that
-//! moment. A process that is paused learns nothing, so only a write with the [`Fence`] is safe in all cases.
+//! log time, so it uses its own monotonic clock: the lease is held until 99 % of the time to live has passed since the
+//! last acknowledged refresh was *sent*. The refresh was executed after it was sent, so the client stops before the
+//! store ends the lease, as long as the clock rates of client and members differ by less than 1 %. The application must
+//! stop at that moment without waiting to be told. A paused process notices nothing, so only a write guarded by the
+//! [`Fence`] is safe in all cases.
 
 mod claim;
 mod contender;
@@ -63,8 +64,8 @@ pub enum RecipeInput {
     WatchEnded { watch: WatchId },
     /// The time named by [`Recipe::deadline`] has come.
     Wake,
-    /// Replace the value of a leader's key. While the claim is not held, this changes the value that it starts with
-    /// once it is acquired.
+    /// Replace the value of a leader's key. If the claim is not held yet, the key gets this value once the claim is
+    /// acquired.
     Proclaim { value: Bytes },
     /// End the recipe and clean up. Allowed at any time.
     Release,
@@ -102,7 +103,7 @@ pub enum RecipeOutput {
 pub enum Report {
     /// Other claims are ahead in the queue. `behind` is the key just ahead of this one.
     Waiting { behind: Bytes },
-    /// The claim is held until this time. Repeated with each refresh.
+    /// The claim is held until the time in the `Holding`. Reported again after each refresh.
     Held(Holding),
     /// The claim is still held, but a refresh was not answered for a third of the time to live.
     Unconfirmed(Holding),

@@ -24,7 +24,8 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// The leader of the election `name` whose oldest key is `pair`. A key without a lease is other data, and an error.
+    /// The leader of the election `name`, given the election's oldest key `pair`. A key without a lease is unrelated
+    /// data, and causes an error.
     pub fn of(name: &[u8], pair: &Pair<'_>) -> Result<Self, String> {
         if pair.metadata.lease == LeaseId::NONE {
             return Err(name_in_use(name, pair.key));
@@ -42,7 +43,7 @@ impl Leader {
 #[derive(Clone, Debug)]
 pub struct Observer {
     prefix: Vec<u8>,
-    /// Even a key without a lease can be the leader.
+    /// Whether a key without a lease can be the leader.
     accepts_any_key: bool,
     requests: Requests,
     watcher: Watcher,
@@ -71,7 +72,7 @@ impl Observer {
         }
     }
 
-    /// As in etcd, the oldest key is the leader even if it has no lease.
+    /// An observer for which, as in etcd, the oldest key is the leader even if it has no lease.
     pub fn of_any_key(name: &[u8]) -> Self {
         Self { accepts_any_key: true, ..Self::new(name) }
     }

@@ -1,4 +1,4 @@
-//! The requests and the watch of a recipe: one at a time. Outcomes are classified by what they mean to a recipe.
+//! The requests and the watch of a recipe, each one at a time. Outcomes are classified by what they mean to a recipe.
 
 use super::{RecipeOutput, Report};
 use crate::{Brief, ExecutionError, Reply, Watch};
@@ -71,7 +71,7 @@ impl Requests {
         self.next = Time::ZERO;
     }
 
-    /// Sends a request. This attempt ends after `timeout`, but at most [`ATTEMPT_TIMEOUT`].
+    /// Sends a request. This attempt times out after `timeout` or [`ATTEMPT_TIMEOUT`], whichever is shorter.
     pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) {
         self.last.0 += 2;
         self.pending = Some(context.now);
@@ -97,7 +97,7 @@ impl Requests {
     }
 }
 
-/// The watch of a recipe. Opening another one ends it.
+/// The watch of a recipe. Opening a new watch ends the previous one.
 #[derive(Clone, Debug)]
 pub(super) struct Watcher {
     last: WatchId,
@@ -160,14 +160,15 @@ impl<'a> Answer<'a> {
             Outcome::Done { revision, reply } => match Reply::decode(reply) {
                 Ok(Reply::Outcomes(mut outcomes)) if outcomes.len() == 1 => Answer::Done(*revision, outcomes.remove(0)),
                 Ok(Reply::Refused(error)) => Answer::Refused(error),
-                // The results are lost. A retry finds the state that the request has left.
+                // The results are lost. A retry will see whatever state this request has left.
                 Ok(Reply::Brief(brief)) => Answer::Failed { unknown: brief != Brief::Refused, why: brief.to_string() },
                 _ => Answer::Fatal(unexpected()),
             },
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
                 Answer::Fatal(why.to_string())
             }
-            // Retried even after an answer from another cluster: in an outage, only such an endpoint may be answering.
+            // Retry even after an answer from another cluster: in an outage, a misconfigured endpoint might be the only
+            // one that answers.
             Outcome::NotDone { why } => Answer::Failed { unknown: false, why: why.to_string() },
             Outcome::Unknown { why } => Answer::Failed { unknown: true, why: why.to_string() },
         }

@@ -1,4 +1,4 @@
-//! Scripts of recipes that talk to a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
+//! Scripted tests of recipes against a real store. Each checks one rule, and prints the inputs (`>`) and the outputs.
 //!
 //! `sim/engine/src/recipes/` runs the same recipes with faults, and checks that they exclude each other.
 
@@ -39,7 +39,7 @@ impl Harness {
         Self { store: Store::default(), index: 0, now: Time::ZERO, clients: Vec::new(), script: String::new() }
     }
 
-    /// A new client starts a recipe. It is called `a`, `b`, and so on.
+    /// Starts a recipe in a new client. Clients are named `a`, `b`, and so on.
     fn start(&mut self, recipe: impl Recipe + 'static) -> &mut Self {
         self.clients.push(Client { recipe: Box::new(recipe), requests: Vec::new(), watch: None });
         self.input(self.clients.len() - 1, "starts", RecipeInput::Wake)
@@ -164,7 +164,7 @@ impl Harness {
         self.store.iter().map(|pair| pair.key.escape_ascii().to_string()).collect()
     }
 
-    /// Starts the script anew.
+    /// Clears the script recorded so far.
     fn clear(&mut self) -> &mut Self {
         self.script.clear();
         self
@@ -351,8 +351,8 @@ fn refresh_resolves_unknown_grant() {
         > a gets an answer
           held until 8930ms
     "#]]);
-    // A claim that is released before the outcome of its grant waits for it, because the grant might be executed after
-    // the revocation.
+    // If a claim is released while its grant is pending, it waits for the grant's outcome. Otherwise the grant might be
+    // executed after the revocation.
     let mut harness = Harness::new();
     harness.start(claim(None, 1)).release(0).lose(0, true).wake(0).settle(0).check(expect![[r#"
         > a starts

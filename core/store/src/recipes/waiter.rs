@@ -36,7 +36,7 @@ use iosdb_core::{
 
 /// Maximum number of permits of a semaphore. Each read of the queue returns about one key per permit.
 pub const PERMITS_MAX: u32 = 1000;
-/// How many keys of the queue are read to find the oldest one, after participants have disagreed about the permits.
+/// How many keys of the queue are read to find the oldest one, when participants disagree about the number of permits.
 const CONFLICT_SCAN_MAX: u32 = 4 * PERMITS_MAX;
 /// Separates the lease from the number of permits in the key of a semaphore.
 const PERMITS_SEPARATOR: &str = "-of-";
@@ -88,7 +88,7 @@ pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
     )
 }
 
-/// Proof of a position in the queue: the participant's key still exists, and was not created again.
+/// Proof of a position in the queue. It is valid while the participant's key exists and has not been recreated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fence {
     pub key: Bytes,
@@ -115,7 +115,7 @@ pub(super) enum WaitError {
 #[derive(Clone, Debug)]
 pub(super) struct Waiter {
     target: Target,
-    /// The lease of its key. Without one, it cannot enter the queue.
+    /// The lease of the participant's key. Without a lease, the participant cannot enter the queue.
     lease: Option<LeaseId>,
     requests: Requests,
     /// The kind of the pending request, and the value that it writes.
@@ -124,9 +124,9 @@ pub(super) struct Waiter {
     watcher: Watcher,
     /// The keys that are watched for deletion: those just ahead, or the claim's own key once it is held.
     watched: Vec<Bytes>,
-    /// A key ahead had a different number of permits.
+    /// Whether a key ahead in the queue had a different number of permits.
     has_permit_conflict: bool,
-    /// An attempt to put the key may have taken effect.
+    /// Whether an attempt to put the key has an unknown outcome, and so may have taken effect.
     has_unknown_entry: bool,
     /// See [`super::contender`].
     is_etcd_compatible: bool,
@@ -144,7 +144,7 @@ struct OwnKey {
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
     has_unknown_write: bool,
-    /// A new value that was refused while another attempt to write it had an unknown outcome.
+    /// A new value that was refused while an earlier attempt to write it had an unknown outcome, and the refusal.
     refused: Option<(Bytes, Refusal)>,
 }
 
@@ -306,7 +306,7 @@ impl Waiter {
         }
     }
 
-    /// Processes an outcome, if it is that of the pending request.
+    /// Processes an outcome if it belongs to the pending request.
     pub fn complete(
         &mut self,
         context: &mut StepContext,
@@ -353,7 +353,8 @@ impl Waiter {
         Ok(())
     }
 
-    /// Processes this participant's key, which the transaction read instead of writing. `value` is the intended value.
+    /// Handles a transaction that read this participant's key instead of writing it. `value` is the value that it was
+    /// meant to write.
     fn process_own_key(&mut self, context: &mut StepContext, found: &Found<'_>, value: &Bytes) {
         let found = found.first().map(|pair| OwnKey::new(&pair, Bytes::copy_from_slice(pair.value)));
         let (Some(own), Some(found)) = (&mut self.own, &found) else { return self.own = found };
@@ -395,8 +396,8 @@ impl Waiter {
         }
     }
 
-    /// Processes the newest keys of the queue up to this participant's key, in descending order, as they were at
-    /// `revision`.
+    /// Processes a read of the queue at `revision`. It lists this participant's key and then the keys ahead of it,
+    /// newest first.
     fn read_queue(
         &mut self,
         context: &mut StepContext,
@@ -414,7 +415,7 @@ impl Waiter {
         }
         let has_permit_conflict = checked().any(|pair| self.target.other_permits(pair.key).is_some());
         if has_permit_conflict && queue.more && !self.has_permit_conflict {
-            // The queue stays stale, and is read again up to its oldest key.
+            // The queue stays marked as stale, so it is read again, this time up to its oldest key.
             self.has_permit_conflict = true;
             return Ok(());
         }
@@ -450,7 +451,7 @@ impl Waiter {
 
     /// Processes the deletion events of a watch.
     pub fn deleted(&mut self, watch: WatchId, events: &[u8]) {
-        // Events that cannot be decoded count too: the queue is read again, which is always safe.
+        // An event that cannot be decoded counts as relevant too: the queue is read again, which is always safe.
         let is_relevant =
             |event: Option<Event<'_>>| event.is_none_or(|event| self.watched.iter().any(|key| key == event.pair.key));
         if self.watcher.is_open(watch) && List::new(events).into_iter().any(is_relevant) {

@@ -17,7 +17,7 @@ pub enum Keys<'a> {
 impl<'a> Keys<'a> {
     pub const ALL: Keys<'static> = Keys::From(b"");
 
-    /// The keys that start with `prefix` and are not before `from`. `end` is the buffer for the upper bound.
+    /// The keys under `prefix`, starting at `from`. `end` is the buffer for the upper bound.
     pub fn with_prefix(prefix: &'a [u8], from: &'a [u8], end: &'a mut Vec<u8>) -> Self {
         end.clear();
         end.extend_from_slice(prefix);
@@ -54,7 +54,7 @@ impl<'a> Keys<'a> {
         }
     }
 
-    /// The longest bound, for size limits.
+    /// The longer of the interval's bounds, for checking size limits.
     pub(crate) fn longest(&self) -> &'a [u8] {
         match *self {
             Keys::Between(first, end) if end.len() > first.len() => end,
@@ -124,7 +124,7 @@ pub enum By {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range<'a> {
     pub keys: Keys<'a>,
-    /// The state to read: as it was at this revision. `Revision(0)` reads the current state.
+    /// The revision at which to read. `Revision(0)` reads the current state.
     pub at: Revision,
     /// Maximum number of keys to return.
     pub limit: u32,
@@ -173,7 +173,7 @@ pub enum Attach {
     Keep,
 }
 
-/// The flags of a range: which optional fields follow. The last two are the [`Part`].
+/// The flags of a range. They say which optional fields follow, except `KEYS` and `COUNT`, which encode the [`Part`].
 mod range_flags {
     pub const AT: u8 = 1;
     pub const LIMIT: u8 = 2;

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
-/// Maximum number of operations in one request, those inside of [`Operation::If`] included. Etcd has no fixed limit;
-/// its default is 128.
+/// Maximum number of operations in one request, including those nested in [`Operation::If`]. Etcd's limit is
+/// configurable, and 128 by default.
 pub const OPERATIONS_MAX: usize = 1024;
-/// The highest revision for [`Operation::Raise`]. It leaves more revisions than a store can ever use.
+/// The highest revision that [`Operation::Raise`] accepts. More revisions remain above it than a store can ever use.
 pub const RAISED_MAX: Revision = Revision(1 << 62);
 /// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
 pub const DEPTH_MAX: usize = 16;
@@ -59,7 +59,7 @@ impl core::error::Error for BadRequest {}
 
 /// Encodes a request.
 pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
-    // Exactly the length of a put, so that most requests need one allocation.
+    // This is the exact encoded length of a put, so most requests need only one allocation.
     let length = |operation: &Operation<'_>| {
         10 + operation.key().map_or(0, <[u8]>::len) + operation.value().map_or(0, <[u8]>::len)
     };
@@ -69,8 +69,8 @@ pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
     Ok(Bytes::from(bytes))
 }
 
-/// Splits a request before each operation that writes a key again, because the store refuses to write a key twice in
-/// one request. Returns the parts in their order. Each part is atomic, but the sequence of parts is not.
+/// Splits a request before each operation that writes a key a second time, because the store refuses to write a key
+/// twice in one request. Returns the parts in order. Each part is atomic, but the sequence of parts is not.
 pub fn split_rewrites(request: &[u8]) -> Vec<Bytes> {
     let mut parts = Vec::new();
     let mut part = Vec::new();

@@ -37,7 +37,7 @@ pub enum Operation<'a> {
     /// Deletes keys that exist.
     Delete {
         keys: Keys<'a>,
-        /// Maximum number of keys to delete, the first ones in order.
+        /// Maximum number of keys to delete. The lowest keys are deleted first.
         limit: u32,
         /// Return the deleted entries.
         previous: bool,
@@ -55,7 +55,7 @@ pub enum Operation<'a> {
         lease: LeaseId,
     },
     /// Executes `then` if all compares hold, `otherwise` if not. All compares of a request are evaluated on the state
-    /// before it.
+    /// as it was before the request.
     If {
         compares: List<'a, Compare<'a>>,
         then: List<'a, Operation<'a>>,
@@ -79,7 +79,7 @@ pub enum Operation<'a> {
         lease: LeaseId,
         keys: bool,
     },
-    /// Returns the ids of all leases from this one on.
+    /// Returns the ids of all leases, starting at `from`.
     Leases {
         from: LeaseId,
     },
@@ -87,12 +87,13 @@ pub enum Operation<'a> {
     Compact {
         revision: Revision,
     },
-    /// Lets the next change get a revision above this one. Used to continue the revisions of another store.
+    /// Raises the store's revision, so that the next change gets a revision above `revision`. Used to continue the
+    /// revisions of another store.
     Raise {
         revision: Revision,
     },
-    /// Lets the operations after it change a key that this request has changed already. Each change is an event. Etcd
-    /// accepts some transactions that put and delete the same key.
+    /// Allows later operations in this request to change a key that the request has already changed. Each change
+    /// produces an event. This exists because etcd accepts some transactions that put and delete the same key.
     AllowRewrites,
     /// Raises or clears an alarm. The revision does not change.
     Alarm {
@@ -119,12 +120,12 @@ impl<'a> Operation<'a> {
         Operation::Delete { keys: Keys::One(key), limit: u32::MAX, previous: false }
     }
 
-    /// The number of keys.
+    /// An operation that counts the keys in an interval.
     pub const fn count(keys: Keys<'a>) -> Self {
         Operation::Range(Range { part: Part::Count, ..Range::new(keys) })
     }
 
-    /// Whether it can change the store.
+    /// Whether the operation can change the store.
     pub fn writes(&self) -> bool {
         match self {
             Operation::Range(_) | Operation::ShowLease { .. } | Operation::Leases { .. } => false,
@@ -156,7 +157,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The first key that it changes or reads, if it has one.
+    /// A key that the operation changes or reads, if there is one. For an interval, this is the longer bound.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => Some(keys.longest()),
@@ -194,7 +195,8 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// Whether it must be the only operation of its request: it concerns the store and not its keys.
+    /// Whether the operation must be the only one in its request, because it concerns the store as a whole rather than
+    /// keys.
     pub(super) fn must_be_alone(&self) -> bool {
         use Operation::{Alarm, Compact, Grant, Leases, Raise, Refresh, Revoke, ShowLease};
         matches!(

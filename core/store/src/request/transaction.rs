@@ -5,8 +5,8 @@ use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision};
 
-/// A condition on every key of an interval. If the interval has no key, the condition is checked once, with all numbers
-/// 0. A condition on the value then fails.
+/// A condition that must hold for every key in an interval. If the interval is empty, the condition is checked once,
+/// with version, revisions and lease all 0. A condition on the value then fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compare<'a> {
     pub keys: Keys<'a>,
@@ -97,7 +97,7 @@ impl Transaction {
         self
     }
 
-    /// Adds an operation for the case that all conditions hold.
+    /// Adds an operation that runs if all conditions hold.
     pub fn then(mut self, operation: Operation<'_>) -> Self {
         operation.encode(&mut self.then);
         self

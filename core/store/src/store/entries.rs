@@ -12,14 +12,15 @@ use core::{hint, mem, ops::Bound};
 use iosdb_core::service::ANTICIPATED_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Slots in one allocation, so that growing never moves more than this many entries.
+/// Number of slots in one allocation, so that growing never moves more than this many entries.
 const CHUNK_SIZE: usize = 1 << 10;
-/// Hints in one bucket: half a cache line. On average a bucket serves at most half that many keys, so few buckets are
-/// full of other keys' hints.
+/// Number of hints in one bucket, which is half a cache line. On average a bucket serves at most half that many keys,
+/// so a key's hint is rarely pushed out by those of other keys.
 const BUCKET_SIZE: usize = 4;
 /// The initial number of buckets. With fewer keys, the map alone is just as fast.
 const BUCKETS_MIN: usize = 16;
-/// Maximum number of buckets. With more keys than they can hold, the hints cover the keys that are written often.
+/// Maximum number of buckets. If there are more keys than the buckets can hold, the hints cover the frequently written
+/// keys.
 const BUCKETS_MAX: usize = 1 << 19;
 
 /// An ordered map from keys to entries.
@@ -57,7 +58,7 @@ impl Entries {
         Some(&self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE].1)
     }
 
-    /// The stored key and its entry. `hash` is that of the key.
+    /// The stored key and its entry. `hash` is the hash of the key.
     pub fn get_mut(&mut self, key: &[u8], hash: u64) -> Option<(&Key, &mut Entry)> {
         let slot = match self.hinted(key, hash) {
             Some(slot) => slot,
@@ -82,7 +83,7 @@ impl Entries {
         hint::black_box(entries.fold(0, |seen, entry| seen ^ value(entry) ^ more(entry)));
     }
 
-    /// Adds an entry for a key that must be absent. `hash` is that of the key.
+    /// Adds an entry for a key that must be absent. `hash` is the hash of the key.
     pub fn insert(&mut self, key: Key, hash: u64, entry: Entry) {
         let slot = self.len();
         if slot >= self.hints.len().max(BUCKETS_MIN) * BUCKET_SIZE / 2 && self.hints.len() < BUCKETS_MAX {
@@ -159,8 +160,8 @@ impl Entries {
         hash as usize & self.hints.len().wrapping_sub(1)
     }
 
-    /// Doubles the number of buckets. One more bit of the hash selects the bucket, so every hint is copied to both
-    /// candidates.
+    /// Doubles the number of buckets. One more bit of the hash now selects the bucket, so every hint is copied to both
+    /// buckets that its key may map to.
     fn grow_hints(&mut self) {
         if self.hints.is_empty() {
             self.hints.resize(BUCKETS_MIN, Default::default());
@@ -169,7 +170,7 @@ impl Entries {
     }
 }
 
-/// Equal if they have the same entries, in whatever slots.
+/// Two maps are equal if they have the same entries, regardless of the slots.
 impl PartialEq for Entries {
     fn eq(&self, other: &Self) -> bool {
         self.range(Bound::Unbounded).eq(other.range(Bound::Unbounded))
@@ -202,7 +203,7 @@ mod tests {
         let mut map: BTreeMap<String, u64> = BTreeMap::new();
         let mut chunks = 0;
         for version in 0..200_000 {
-            // First few keys, then more than fit into two allocations, then fewer again.
+            // First use few keys, then more than fit into two chunks, then fewer again.
             let among = [10, 5_000, 300][version as usize / 70_000];
             let key = format!("key-{}", rng.next_u32() % among);
             entries.anticipate([key.as_bytes(), b"never there"].into_iter().cycle().take(version as usize % 40), |_| 0);

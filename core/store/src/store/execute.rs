@@ -17,8 +17,8 @@ use core::mem;
 use iosdb_core::{LeaseId, Revision, Span, message::Alarm, service::Applied};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Before each batch, expired leases are revoked until this many keys are deleted. The last lease may exceed the limit.
-/// The remaining leases are left to later batches, which bounds the latency of a batch.
+/// Before each batch, expired leases are revoked until this many keys are deleted. The keys of the last lease may
+/// exceed the limit. The remaining leases are left to later batches, which bounds the latency of a batch.
 const EXPIRED_KEYS_MAX: usize = 10_000;
 
 /// A request that is being executed.
@@ -26,7 +26,7 @@ struct Execution<'a> {
     at: &'a Applied<'a>,
     /// The revision of its changes.
     revision: Revision,
-    /// Operations executed so far.
+    /// Number of operations executed so far.
     operations: u32,
     may_rewrite: bool,
 }
@@ -286,8 +286,8 @@ impl Store {
         Ok(())
     }
 
-    /// A new lease id, derived from the log position of its grant, or taken from a counter in a restored cluster. The
-    /// id can already be in use only if a client chose it explicitly.
+    /// A new lease id. It is derived from the log position of the grant, or taken from a counter in a restored cluster.
+    /// Ids that clients have chosen explicitly are skipped.
     fn new_lease(&mut self, at: &Applied) -> LeaseId {
         if self.leases.counter > 0 {
             return self.leases.next_from_counter();
@@ -310,7 +310,7 @@ impl Store {
         }
     }
 
-    /// Removes a lease and deletes its keys. Returns their number.
+    /// Removes a lease and deletes its keys. Returns the number of keys.
     fn end_lease(&mut self, lease: LeaseId, revision: Revision) -> usize {
         let keys = self.leases.end(lease).unwrap_or_default();
         let count = keys.len();

@@ -16,10 +16,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The number of changes per chunk. A chunk is allocated at its full size.
 const CHUNK_SIZE: u64 = 1 << 7;
-/// Maximum number of retained changes, so that the distance between two fits into 32 bits.
+/// Maximum number of retained changes, so that the distance between any two of them fits into 32 bits.
 const CHANGES_MAX: u64 = u32::MAX as u64;
-/// Bytes that each change counts for, besides its key and the replaced value. Close to its real size, and part of the
-/// replicated behaviour: it decides when the history is compacted.
+/// Bytes charged for each change, in addition to its key and the replaced value. It is close to a change's real size.
+/// It is also part of the replicated behaviour, because it decides when the history is compacted.
 const CHANGE_BYTES: u64 = 160;
 /// A `far` link skips at most this many changes of the same key.
 const STRIDE: u32 = 1 << 10;
@@ -60,19 +60,19 @@ impl Change {
     }
 }
 
-/// The distances from a change to others of the same key; 0 if there is none.
+/// The distances from a change to other changes of the same key; 0 means that there is no such change.
 #[derive(Clone, Copy, Debug, Default)]
 struct Links {
     next: u32,
     previous: u32,
-    /// Distance to the change of this key that is `steps` changes older. It makes reads of old revisions of a busy key
-    /// quick.
+    /// Distance to the change of this key that is `steps` changes older. It speeds up reads of old revisions of a
+    /// frequently written key.
     far: u32,
     steps: u32,
 }
 
-/// Consecutive changes. The links are stored separately, because each write updates the links of an earlier change. The
-/// links of many keys' latest changes fit into the CPU cache; the changes do not.
+/// A run of consecutive changes. The links are stored separately, because each write updates the links of an earlier
+/// change. The links of many keys' latest changes fit into the CPU cache; the changes themselves would not.
 #[derive(Clone, Debug)]
 struct Chunk {
     /// `None` marks a freed change.
@@ -82,7 +82,7 @@ struct Chunk {
 
 /// - Changes `first..end` are retained, at revisions from `compacted` on.
 /// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights.
-/// - `absent` has the keys that do not exist and have a retained change, with their latest one.
+/// - `absent` has the deleted keys that still have a retained change, each with the position of its latest change.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     /// The chunks, starting with chunk number `base`. A change's index in its chunk is its position modulo
@@ -110,8 +110,8 @@ pub(super) enum StateAfter<'a> {
     Absent,
 }
 
-/// Equal if the same changes are retained, whatever else is still in memory. Links may differ: those to compacted
-/// changes are not restored from a snapshot.
+/// Two histories are equal if they retain the same changes, whatever else is still in memory. Links may differ, because
+/// links to compacted changes are not restored from a snapshot.
 impl PartialEq for History {
     fn eq(&self, other: &Self) -> bool {
         (self.first, self.end, self.compacted) == (other.first, other.end, other.compacted)
@@ -193,7 +193,8 @@ impl History {
         Position(low)
     }
 
-    /// These changes with their positions, as long as they are in memory.
+    /// The changes at `positions`, each with its position. The iteration stops at the first change that is not in
+    /// memory.
     pub fn range(&self, positions: Range<Position>) -> impl Iterator<Item = (Position, &Change)> {
         let positions = (positions.start.0..positions.end.0).map(Position);
         positions.map_while(|position| Some((position, self.in_memory(position)?)))
@@ -218,8 +219,8 @@ impl History {
         if (self.first..self.end).contains(&latest.0) { self.links(latest).next } else { 0 }
     }
 
-    /// The keys from `from` on that do not exist and have a retained change, each with the position of its latest
-    /// change.
+    /// The deleted keys that still have a retained change, starting at `from`. Each comes with the position of its
+    /// latest change.
     pub fn absent<'h>(&'h self, from: Bound<&Key>) -> impl Iterator<Item = (&'h Key, Position)> + use<'h> {
         self.absent.range((from, Bound::Unbounded)).map(|(key, position)| (key, *position))
     }
@@ -243,7 +244,7 @@ impl History {
         self.bytes += change.weight();
         self.fingerprint = self.fingerprint.wrapping_add(change.hash(self.end));
         if self.chunks.len() as u64 + self.base <= self.end / CHUNK_SIZE {
-            // A restored history begins within a chunk.
+            // A restored history may begin in the middle of a chunk.
             let (skipped, length) = ((self.end % CHUNK_SIZE) as usize, CHUNK_SIZE as usize);
             let mut chunk = Chunk { changes: Vec::with_capacity(length), links: Vec::with_capacity(length) };
             chunk.changes.resize(skipped, None);
@@ -335,7 +336,7 @@ impl History {
         self.compacted = revision;
     }
 
-    /// Forgets the oldest revisions until the history takes at most this many bytes. The latest revision stays.
+    /// Forgets the oldest revisions until the history takes at most `bytes` bytes. The latest revision is always kept.
     pub fn trim(&mut self, bytes: u64, latest: Revision) {
         while (self.bytes > bytes || self.end - self.first > CHANGES_MAX)
             && let Some(Change { revision, .. }) = self.get(self.first())

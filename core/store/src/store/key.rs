@@ -17,8 +17,8 @@ pub(super) struct Key {
     /// The first bytes of the key, zero padding, and the key's length (capped at [`HEAD`]). Heads therefore sort like
     /// their keys, and a key sorts after its own prefixes.
     head: [u8; HEAD],
-    /// The whole key if it does not fit, shared by all copies. `Arc<Box<..>>` takes one word here, `Arc<[u8]>` would
-    /// take two.
+    /// The whole key if it does not fit into the head, shared by all copies. `Arc<Box<..>>` takes one word here;
+    /// `Arc<[u8]>` would take two.
     whole: Option<Arc<Box<[u8]>>>,
 }
 
@@ -39,7 +39,7 @@ impl Key {
         }
     }
 
-    /// Eight bytes of the head as a number with the same order.
+    /// Eight bytes of the head, as a number that sorts like those bytes.
     #[inline]
     fn word(&self, index: usize) -> u64 {
         u64::from_be_bytes(self.head.as_chunks().0[index])

@@ -17,7 +17,7 @@ pub const TTL_MIN: Span = Span::millis(100);
 /// The longest time to live, a hundred years. It keeps sums of times within 64 bits.
 pub const TTL_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
 
-/// Approximate memory of a lease without keys.
+/// Approximate memory use of a lease without keys, in bytes.
 pub(super) const LEASE_BYTES: u64 = 150;
 
 /// The times of a lease.
@@ -32,7 +32,7 @@ pub(super) struct Expiry {
 struct Lease {
     expiry: Expiry,
     keys: BTreeSet<Key>,
-    /// The size of the watch events caused by the end of the lease, which deletes all its keys at one revision.
+    /// Bytes of the watch events that the end of the lease will cause. It deletes all its keys at one revision.
     deletion_bytes: usize,
 }
 
@@ -109,7 +109,7 @@ impl Leases {
         LEASE_BYTES * self.leases.len() as u64
     }
 
-    /// All leases from this id on that have not expired.
+    /// The unexpired leases, in the order of their ids, starting at `lease`.
     pub fn from(&self, lease: LeaseId, log_time: Time) -> impl Iterator<Item = LeaseId> {
         let is_alive = move |(_, lease): &(&LeaseId, &Lease)| lease.expiry.end > log_time;
         self.leases.range(lease..).filter(is_alive).map(|(id, _)| *id)
@@ -145,8 +145,8 @@ impl Leases {
         Some(keys)
     }
 
-    /// A key was written or deleted: it moves from one lease to another. Either may be [`LeaseId::NONE`], or may have
-    /// ended.
+    /// Moves a key from one lease to another, after the key was written or deleted. Either lease may be
+    /// [`LeaseId::NONE`], or may have ended.
     pub fn move_key(&mut self, key: &Key, from: LeaseId, to: LeaseId) {
         if from == to {
             return;

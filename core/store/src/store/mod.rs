@@ -49,7 +49,7 @@ pub struct Limits {
     pub state: u64,
 }
 
-/// Values and requests may be as large as those of etcd.
+/// By default, values and requests may be as large as in etcd.
 impl Default for Limits {
     fn default() -> Self {
         Self { key: 4 << 10, value: 3 << 19, request: 2 << 20, state: u64::MAX }
@@ -60,7 +60,7 @@ impl Default for Limits {
 const ENTRY_BYTES: u64 = 200;
 /// Bytes that the store needs to attach a key to its lease.
 const ATTACHED_BYTES: u64 = 50;
-/// Two kinds of alarms for each of 64 members.
+/// Maximum number of alarms: two kinds for each of 64 members.
 const ALARMS_MAX: usize = 128;
 
 /// The key-value store.
@@ -71,7 +71,7 @@ const ALARMS_MAX: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Store {
     limits: Limits,
-    /// The history is compacted above this size. All members have the same setting.
+    /// The history is compacted when it exceeds this many bytes. All members have the same setting.
     history_bytes: u64,
     revision: Revision,
     /// Log time of the last batch.
@@ -152,7 +152,7 @@ impl Store {
         self.len() == 0
     }
 
-    /// Memory of keys, values and leases, approximately.
+    /// Approximate memory use of keys, values and leases, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes + self.leases.bytes()
     }
@@ -245,7 +245,8 @@ impl Service for Store {
     }
 
     fn next_expiry(&self) -> Option<Time> {
-        // Expired leases may wait for the next batch, because one batch ends only some of them.
+        // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
+        // number of leases.
         self.leases.next_end().map(|end| end.max(self.log_time))
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The quota blocks only growth. An operator who cleans up needs locks, and running programs keep their counters, so
 //! three kinds of requests are still admitted:
-//! - those that do not grow the state in sum;
+//! - those that cause no net growth of the state;
 //! - those that add at most [`SLACK`] bytes, which is less than any new key;
 //! - new leases, and short keys with a lease, while all such leases and keys fit into the reserve. The reserve does
 //!   not depend on the rest of the state, because writes that were admitted together may exceed the quota by far.
@@ -16,13 +16,14 @@ use crate::{Attach, List, Operation, Put, reply::Writer};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, message::AlarmKind, service::RequestError};
 
-/// Bytes by which a request may lengthen values that exist.
+/// Bytes by which a request may lengthen existing values.
 const SLACK: u64 = 64;
-/// The longest key and value, together, that may use the reserve. A lock fits, and an event of Kubernetes does not.
+/// Maximum combined length of a key and its value, in bytes, for using the reserve. A lock fits; a Kubernetes event
+/// does not.
 const RESERVED_ENTRY_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_MIN: u64 = 256 << 10;
-/// The ceiling exceeds the quota by a quarter, but at least by this many bytes, which is what a leader can queue.
+/// The ceiling exceeds the quota by a quarter, but at least by this many bytes, which is the size of a leader's queue.
 const HEADROOM_MIN: u64 = 64 << 20;
 /// At most this many keys of a deletion count as freed space. This bounds the time of the check.
 const DELETED_KEYS_MAX: usize = 128;
@@ -56,8 +57,8 @@ impl Store {
         self.leases.bytes() + self.reserved_bytes
     }
 
-    /// Adds the effect of `operations` to `growth`. With `predicts`, only the branches that the current state selects
-    /// count. `writer` bounds the keys that conditions visit.
+    /// Adds the effect of `operations` to `growth`. If `predicts` is set, only the branches that the current state
+    /// selects count; otherwise both branches do. `writer` limits the number of keys that conditions visit.
     fn estimate(
         &self,
         operations: List<'_, Operation<'_>>,

@@ -18,7 +18,7 @@ pub const VISITED_MAX: usize = 10_000;
 pub(super) enum Completeness {
     /// The client requests the next page.
     Partial,
-    /// The request writes, so the client cannot read a further page in the same state.
+    /// The result must be complete: the request writes, so the client cannot read a further page in the same state.
     Full,
 }
 

@@ -37,7 +37,7 @@ impl Harness {
         self.store.apply(&at, request, &mut reply);
         let reply = reply.strip_prefix(b"earlier").expect("a reply is appended").to_vec();
         if matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)) {
-            // A snapshot in progress may have kept entries that were changed for a moment.
+            // A snapshot in progress may have saved entries that were changed and then rolled back.
             assert!(before.snapshotting.is_some() || self.store == before, "a refused request changes nothing");
             assert_eq!(self.store.fingerprint(), before.fingerprint());
         }
@@ -192,7 +192,7 @@ fn a_transaction_executes_one_of_its_branches() {
     ] {
         assert_eq!(show(&harness.raw(&swap(compare, b"1"))), result, "{compare:?}");
     }
-    // Conditions see the state before the request, whatever it has written until then.
+    // Conditions see the state before the request, regardless of what the request has written so far.
     let (compares, then) = (encode_list(&[Compare::absent(b"new")]), encode_list(&[put(b"l", b"1")]));
     let nested = Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") };
     harness.check(&[put(b"new", b"1"), nested], 6, "ok; true(ok)");
@@ -468,8 +468,8 @@ fn mass_lease_expiry_spans_several_batches() {
         }
     }
     harness.log_time = Time::ZERO + Span::secs(2);
-    // Before each batch, whole leases end until ten thousand keys are deleted. Here these are two leases, and the third
-    // one ends before the next batch.
+    // Before each batch, whole leases are revoked until ten thousand keys are deleted. Here that takes two leases, and
+    // the third is revoked before the next batch.
     harness.check(&[Operation::count(Keys::ALL), Operation::count(Keys::ALL)], 21, "6000; 6000");
     assert_eq!(
         harness.store.next_expiry(),

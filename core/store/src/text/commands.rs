@@ -57,11 +57,11 @@ pub const VERBS: &[Verb] = &[
 /// A word of a command.
 pub(super) struct Word<'l> {
     pub bytes: Cow<'l, [u8]>,
-    /// Whether it is always data, and never the name of an option.
+    /// Whether the word was quoted. A quoted word is always data, never the name of an option.
     pub is_quoted: bool,
 }
 
-/// Other names of commands, as in `etcdctl`, `redis-cli` and shells. `ios` has the same ones.
+/// Aliases of commands, as in `etcdctl`, `redis-cli` and shells. `ios` has the same ones.
 const ALIASES: [(&[u8], &[u8]); 5] =
     [(b"set", b"put"), (b"del", b"delete"), (b"rm", b"delete"), (b"list", b"ls"), (b"compaction", b"compact")];
 
@@ -223,12 +223,12 @@ fn push_lease(request: &mut Vec<u8>, arguments: &[&[u8]]) -> Result<(), InvalidC
     Ok(())
 }
 
-/// A whole number.
+/// Parses a whole number.
 pub(super) fn number<T: FromStr>(word: &[u8]) -> Result<T, InvalidCommand> {
     parse(word, "not a whole number, or too large")
 }
 
-/// The id of a lease, as `lease grant` returns it.
+/// Parses the id of a lease, as `lease grant` returns it.
 pub(super) fn lease(word: &[u8]) -> Result<LeaseId, InvalidCommand> {
     parse(word, "not the id of a lease")
 }
@@ -326,7 +326,7 @@ fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) ->
     text
 }
 
-/// Each pair, or key, is followed by a line end, even the last one.
+/// Formats pairs, or only their keys. Every line ends with a line break, including the last one.
 pub(super) fn format_pairs(part: Part, found: &Found<'_>) -> Vec<u8> {
     let line = |pair: Pair<'_>| match part {
         Part::Keys => [pair.key, b"\n"].concat(),

@@ -32,7 +32,7 @@ pub(super) struct Parser<'l> {
     depth: usize,
 }
 
-/// The text after a command.
+/// The token that ends a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Terminator {
     /// A semicolon, and then another command.
@@ -73,7 +73,7 @@ impl<'l> Parser<'l> {
         self.line[..self.line.len() - self.rest.len()].chars().count() + 1
     }
 
-    /// Parses commands up to the end of the line, or of the branch around them.
+    /// Parses commands up to the end of the line, or of the enclosing branch.
     fn commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         loop {
             let after = self.command(request)?;
@@ -219,7 +219,7 @@ impl<'l> Parser<'l> {
         Ok(Cow::Borrowed(key))
     }
 
-    /// Whether the next word is this one, without quotes.
+    /// Whether the next word is `word`, unquoted.
     fn is_next(&self, word: &str) -> bool {
         self.rest.strip_prefix(word).is_some_and(|rest| {
             let rest = rest.strip_prefix(';').unwrap_or(rest);
@@ -227,7 +227,7 @@ impl<'l> Parser<'l> {
         })
     }
 
-    /// Takes the next word if it is this one.
+    /// Consumes the next word if it is `word`.
     fn take(&mut self, word: &str) -> bool {
         let is_next = self.is_next(word);
         if is_next {

@@ -31,7 +31,8 @@ impl Election {
         Self(self.0.within(limit))
     }
 
-    /// Waits until this client is the leader. Others then see `value`. Dropping the future withdraws the candidate.
+    /// Waits until this client is the leader. Other clients then see `value`. Dropping the future withdraws the
+    /// candidate.
     pub async fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
         let mut lock = self.0.clone();
         lock.target.value = Bytes::copy_from_slice(value.as_ref());
@@ -52,7 +53,7 @@ impl Election {
         leader.await?.map_err(StoreError::NotObtained)
     }
 
-    /// Follows the election: the current leader, and then each later one.
+    /// Follows the election: reports the current leader, and then each later one.
     pub fn observe(&self) -> Result<Leaders, StoreError> {
         let recipe = RunningRecipe::start(&self.0.store, Progress::default(), |_| Observer::new(&self.0.target.name))?;
         Ok(Leaders { recipe, has_ended: false })

@@ -39,8 +39,8 @@ impl Lock {
         Self { ttl: ttl.into(), ..self }
     }
 
-    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The cluster still
-    /// has the store's timeout to answer. The default is to wait for ever.
+    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
+    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait for ever.
     pub fn within(self, limit: Duration) -> Self {
         Self { within: limit.into(), ..self }
     }
@@ -75,7 +75,8 @@ impl LockGuard {
         &self.fence.key
     }
 
-    /// A condition that holds only while this lock is held. Add it to transactions that must not take effect otherwise.
+    /// A condition that holds only while this lock is held. Add it to transactions that must take effect only under the
+    /// lock.
     pub fn condition(&self) -> Compare {
         self.fence.compare().into()
     }
@@ -103,7 +104,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Grants a new lease, and waits until the target, if any, is acquired with it.
+    /// Obtains a new lease. If there is a `target`, also waits until that lock is acquired with the lease.
     pub(super) async fn acquire(
         store: &Store,
         target: Option<Target>,
@@ -125,7 +126,7 @@ impl Lease {
         self.id
     }
 
-    /// Whether the lease is held, by this client's own clock. No request is sent.
+    /// Whether the lease is held, according to this client's own clock. No request is sent.
     pub fn state(&self) -> LeaseState {
         self.recipe.progress.read(|progress| {
             match progress.holding.as_ref().map(|holding| holding.until.since(Clock::default().now())) {
@@ -155,8 +156,8 @@ impl Lease {
     }
 }
 
-/// A claim that gives up at `limit`, but only once the cluster has answered that others are ahead. So a limit of zero
-/// still gets a free lock.
+/// A claim that gives up at `limit`, but only once the cluster has answered that other clients are ahead in the queue.
+/// So a limit of zero still gets a free lock.
 struct LimitedClaim {
     claim: Claim,
     limit: Time,
@@ -254,7 +255,7 @@ pub(super) struct Progress {
     /// The proclamation in progress. It stays here if its future is dropped, so that a later proclamation does not get
     /// its result.
     pub proclamation: Option<Proclamation>,
-    /// The latest leader, until the observer takes it.
+    /// The most recently reported leader, until the observer's stream takes it.
     pub leader: Option<Option<Leader>>,
     end: Option<End>,
 }
@@ -289,7 +290,7 @@ impl Progress {
         result.update(|result| *result = Some(outcome));
     }
 
-    /// The error for a caller that still waits, once the recipe has ended.
+    /// The error to return to a waiting caller. `None` until the recipe has ended.
     pub fn error(&self) -> Option<StoreError> {
         Some(StoreError::NotObtained(match (self.end.as_ref()?, &self.blocked_by) {
             (End::Released, _) => return Some(StoreError::CLOSED),

@@ -16,12 +16,12 @@
 //! # }
 //! ```
 //!
-//! One background thread for each store and its clones does all I/O. So the futures are `Send`, run on both schedulers
-//! of tokio, and never block, and a busy runtime does not make leases expire.
+//! A store and its clones share one background thread, which does all I/O. So the futures are `Send`, run on both
+//! schedulers of tokio, and never block. A busy runtime does not make leases expire.
 //!
 //! # Cancellation
-//! Any future may be dropped at any time, for example by `select!` or `timeout`. One that was never polled has done
-//! nothing. Otherwise:
+//! Any future may be dropped at any time, for example by `select!` or `timeout`. A future that was never polled has
+//! done nothing. Otherwise:
 //!
 //! | dropped future | effect |
 //! | --- | --- |

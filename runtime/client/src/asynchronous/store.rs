@@ -31,7 +31,7 @@ pub struct Store {
 
 impl Store {
     /// Creates a client. `addresses` are the `host:port` of one or more members. The client connects on the first call.
-    /// Each request fails after `timeout`.
+    /// A request fails if it takes longer than `timeout`.
     pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
         Self::with_options(addresses, timeout, ClientOptions::default())
     }
@@ -102,7 +102,7 @@ impl Store {
         Ok(self.execute(Operation::delete(key.as_ref()), deleted_count).await? > 0)
     }
 
-    /// Adds to a value that is a decimal number, and returns the sum. A missing key counts as 0.
+    /// Adds `by` to the key's value, which must be a decimal number, and returns the sum. A missing key counts as 0.
     pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
         self.execute(Operation::Increment { key: key.as_ref(), by }, |_, outcome| match outcome {
             OperationReply::Number(sum) => Some(sum),
@@ -174,12 +174,12 @@ impl Store {
         .await
     }
 
-    /// Ends a lease and deletes its keys. Returns false if it had ended before.
+    /// Ends a lease and deletes its keys. Returns false if the lease had already ended.
     pub async fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
         Ok(if_lease_exists(self.execute(Operation::Revoke { lease }, done).await)?.is_some())
     }
 
-    /// The times and keys of a lease, or `None` if it has ended.
+    /// The time to live, the remaining time and the keys of a lease, or `None` if it has ended.
     pub async fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
         let info = self.execute(Operation::ShowLease { lease, keys: true }, |_, outcome| {
             let OperationReply::Lease { ttl, left, keys, .. } = outcome else { return None };
@@ -188,8 +188,8 @@ impl Store {
         if_lease_exists(info.await)
     }
 
-    /// Creates a lease and keeps it alive until the result is dropped. If this process dies, the lease and its keys
-    /// stay for `ttl`. The minimum is 100 ms.
+    /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
+    /// keys stay for `ttl`. The minimum is 100 ms.
     pub async fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
         Ok(Lease::acquire(self, None, ttl.into(), self.timeout).await?.0)
     }
@@ -225,10 +225,11 @@ impl Store {
         self.worker.seems_replaced()
     }
 
-    /// Finishes the requests of all clones, releases their locks and kept leases, and ends the session, within the
-    /// timeout. Later calls fail.
+    /// Finishes the requests of all clones, releases their locks and the leases that they keep alive, and ends the
+    /// session. This takes at most the store's timeout. Later calls fail.
     ///
-    /// Dropping the last clone, guard and watch does the same in the background, unless the process exits first.
+    /// The same happens in the background once all clones, guards and watches are dropped, unless the process exits
+    /// first.
     pub async fn close(self) {
         self.worker.close(self.timeout).await;
     }
@@ -290,7 +291,7 @@ impl Range {
         Ok(keys)
     }
 
-    /// The number of keys.
+    /// Counts the keys.
     pub async fn count(self) -> Result<u64, StoreError> {
         let mut count = 0;
         self.read_pages(Part::Count, |found| count += found.count).await?;

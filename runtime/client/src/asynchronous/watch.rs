@@ -27,7 +27,8 @@ const YIELD_AFTER: u32 = 128;
 /// Dropping the stream ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The stream ends after an
-/// error: the store was closed, or the next change is compacted. In the second case, watch and read the keys again.
+/// error: the store was closed, or the next change is compacted. After a compaction, start a new watch and read the
+/// keys again.
 #[derive(Debug)]
 pub struct Watch {
     worker: Arc<Worker>,

@@ -17,8 +17,8 @@ impl Lock {
         Self(self.0.ttl(ttl))
     }
 
-    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The cluster still
-    /// has the store's timeout to answer. The default is to wait for ever.
+    /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
+    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait for ever.
     pub fn within(self, limit: Duration) -> Self {
         Self(self.0.within(limit))
     }
@@ -52,7 +52,8 @@ impl LockGuard {
         &self.fence.key
     }
 
-    /// A condition that holds only while this lock is held. Add it to transactions that must not take effect otherwise.
+    /// A condition that holds only while this lock is held. Add it to transactions that must take effect only under the
+    /// lock.
     pub fn condition(&self) -> Compare {
         self.fence.compare().into()
     }
@@ -82,7 +83,7 @@ impl Lease {
         self.0.id()
     }
 
-    /// Whether the lease is held, by this client's own clock. No request is sent.
+    /// Whether the lease is held, according to this client's own clock. No request is sent.
     pub fn state(&self) -> LeaseState {
         self.0.state()
     }
@@ -119,7 +120,7 @@ impl Election {
         Self(self.0.within(limit))
     }
 
-    /// Waits until this client is the leader. Others then see `value`.
+    /// Waits until this client is the leader. Other clients then see `value`.
     pub fn campaign(&self, value: impl AsRef<[u8]>) -> Result<Leadership, StoreError> {
         block_on(self.0.campaign(value)).map(|leadership| Leadership(LockGuard::new(leadership.0)))
     }
@@ -130,7 +131,7 @@ impl Election {
         block_on(self.0.leader())
     }
 
-    /// Follows the election: the current leader, and then each later one.
+    /// Follows the election: reports the current leader, and then each later one.
     pub fn observe(&self) -> Result<Leaders, StoreError> {
         self.0.observe().map(Leaders)
     }

@@ -19,7 +19,7 @@ pub struct Store(asynchronous::Store);
 
 impl Store {
     /// Creates a client. `addresses` are the `host:port` of one or more members. The client connects on the first call.
-    /// Each request fails after `timeout`.
+    /// A request fails if it takes longer than `timeout`.
     pub fn new(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, StoreError> {
         asynchronous::Store::new(addresses, timeout).map(Self)
     }
@@ -79,12 +79,12 @@ impl Store {
         block_on(self.0.delete(key))
     }
 
-    /// Adds to a value that is a decimal number, and returns the sum. A missing key counts as 0.
+    /// Adds `by` to the key's value, which must be a decimal number, and returns the sum. A missing key counts as 0.
     pub fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, StoreError> {
         block_on(self.0.increment(key, by))
     }
 
-    /// Executes a transaction atomically. It is refused with `TooLarge` if what it reads does not fit into
+    /// Executes a transaction atomically. It is refused with `TooLarge` if the data that it reads does not fit into
     /// one reply.
     pub fn commit(&self, transaction: &Transaction) -> Result<Committed, StoreError> {
         block_on(self.0.commit(transaction))
@@ -126,18 +126,18 @@ impl Store {
         block_on(self.0.refresh(lease))
     }
 
-    /// Ends a lease and deletes its keys. Returns false if it had ended before.
+    /// Ends a lease and deletes its keys. Returns false if the lease had already ended.
     pub fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
         block_on(self.0.revoke(lease))
     }
 
-    /// The times and keys of a lease, or `None` if it has ended.
+    /// The time to live, the remaining time and the keys of a lease, or `None` if it has ended.
     pub fn lease(&self, lease: LeaseId) -> Result<Option<LeaseInfo>, StoreError> {
         block_on(self.0.lease(lease))
     }
 
-    /// Creates a lease and keeps it alive until the result is dropped. If this process dies, the lease and its keys
-    /// stay for `ttl`. The minimum is 100 ms.
+    /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
+    /// keys stay for `ttl`. The minimum is 100 ms.
     pub fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
         block_on(self.0.keep_lease(ttl)).map(Lease)
     }
@@ -173,10 +173,11 @@ impl Store {
         self.0.seems_replaced()
     }
 
-    /// Finishes the requests of all clones, releases their locks and kept leases, and ends the session, within the
-    /// timeout. Later calls fail.
+    /// Finishes the requests of all clones, releases their locks and the leases that they keep alive, and ends the
+    /// session. This takes at most the store's timeout. Later calls fail.
     ///
-    /// Dropping the last clone, guard and watch does the same in the background, unless the process exits first.
+    /// The same happens in the background once all clones, guards and watches are dropped, unless the process exits
+    /// first.
     pub fn close(self) {
         block_on(self.0.close());
     }
@@ -208,7 +209,7 @@ impl Range {
         block_on(self.0.keys())
     }
 
-    /// The number of keys.
+    /// Counts the keys.
     pub fn count(self) -> Result<u64, StoreError> {
         block_on(self.0.count())
     }
@@ -220,10 +221,11 @@ impl Range {
 }
 
 /// An iterator over the changes to the watched keys. Each change is delivered once and in order, even across failovers.
-/// `next` waits for the next change. Dropping it ends the watch.
+/// `next` waits for the next change. Dropping the iterator ends the watch.
 ///
 /// The cluster sends at most 1 MiB ahead of the reader, or one revision if that is larger. The iterator ends after an
-/// error: the store was closed, or the next change is compacted. In the second case, watch and read the keys again.
+/// error: the store was closed, or the next change is compacted. After a compaction, start a new watch and read the
+/// keys again.
 #[derive(Debug)]
 pub struct Watch(asynchronous::Watch);
 

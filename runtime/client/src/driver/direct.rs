@@ -18,10 +18,10 @@ use std::{
     net::TcpStream,
 };
 
-/// Longest wait for a node to report its cluster.
+/// How long to wait for a node to report its cluster.
 const FIND_TIMEOUT: Span = Span::secs(1);
 
-/// The prefix of every error about a port that answers, but is not the client port of a member.
+/// The prefix of every error about a port that answers but is not a member's client port.
 pub const WRONG_PORT: &str = "not a client port of Ios";
 /// The beginning of the error for an address at which a member of another cluster answers.
 pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
@@ -84,7 +84,7 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
     Err(io::Error::other(choice.obstacle().unwrap_or_else(|| errors.join("; "))))
 }
 
-/// A connection to one node for requests in sequence.
+/// A connection to one node, for one request at a time.
 #[derive(Debug)]
 pub struct DirectConnection {
     socket: TcpStream,
@@ -93,7 +93,7 @@ pub struct DirectConnection {
 }
 
 impl DirectConnection {
-    /// Connects to a node of `cluster`, and to no other.
+    /// Connects to a node. Fails unless the node belongs to `cluster`.
     pub fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
         let mut connection = Self::open(address, timeout)?;
         match connection.ask(&ClientRequest::new(0, Body::Members))? {
@@ -105,7 +105,7 @@ impl DirectConnection {
         }
     }
 
-    /// Sets the timeout of the next requests.
+    /// Sets the deadline for all further requests to `timeout` from now.
     pub fn set_timeout(&mut self, timeout: Span) {
         self.deadline = self.clock.now() + timeout;
     }

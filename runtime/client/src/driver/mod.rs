@@ -10,7 +10,7 @@
 //! ```
 //! Each lane works as if it had its own connections. Three rules ensure that:
 //! - *A lane is attached to a connection at most once.* After a lane has left a connection, it gets no more messages
-//!   from it. So each message belongs to the lane's current attempt, as the core's client requires.
+//!   from it. So each message belongs to the lane's current attempt, as the client in `core/` requires.
 //! - If a lane has left a connection and reconnects to the same address, it gets a new connection, which other lanes
 //!   may join.
 //! - If a connection breaks, it breaks for all its lanes. A connection without lanes is closed.
@@ -67,7 +67,8 @@ const TIMER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
 /// Maximum number of readiness events taken from one poll.
 const EVENTS: usize = 256;
-/// Keepalive probes begin after this much silence, so that a dead member is noticed before the next request.
+/// TCP keepalive probes begin after this long without traffic, so that a dead member is noticed before the next
+/// request.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
 /// A member that acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,7 +80,7 @@ const LANES_MAX: usize = 4096;
 pub struct DriverOptions {
     /// Number of sessions, from 1 to 4096. Each has up to [`ClientOptions::in_flight_max`] writes in flight.
     pub sessions: usize,
-    /// Number of connections to each member in use. A number above `sessions` has no further effect.
+    /// Number of connections to each member that the client talks to. A number above `sessions` has no further effect.
     pub connections: usize,
     /// The options of each session's client.
     pub client: ClientOptions,
@@ -103,7 +104,7 @@ impl From<ClientOptions> for DriverOptions {
 pub struct Completion {
     pub operation: OperationId,
     pub outcome: Outcome,
-    /// How many times the operation was sent. It is 1 even if the operation was never sent.
+    /// How many times the operation was sent. An operation that was never sent also reports 1.
     pub tries: u32,
     /// When the outcome became known, on the clock of [`Driver::now`].
     pub at: Time,
@@ -144,7 +145,7 @@ pub struct Driver {
     ready: Vec<u64>,
     /// Connections with unsent data, without duplicates. Some may be closed already.
     unsent: Vec<u64>,
-    /// A lower bound of all lanes' deadlines.
+    /// No lane has a deadline before this time.
     wake_at: Time,
     connections_max: usize,
     next_operation: u64,
@@ -169,7 +170,7 @@ pub struct Driver {
     initial_addresses: Vec<String>,
 }
 
-/// One session: a client state machine of the core and its view of the connections.
+/// One session: a client state machine from `core/`, and the connections that it uses.
 #[derive(Debug)]
 struct Lane {
     client: Client,
@@ -183,8 +184,8 @@ struct Lane {
 }
 
 impl Driver {
-    /// A client of one cluster. `addresses` are client addresses of some of its members, each a `host:port`; the client
-    /// learns the other addresses from those members. It connects when it has something to send.
+    /// Creates a client of one cluster. `addresses` are client addresses of some of its members, each a `host:port`;
+    /// the client learns the other addresses from those members. It connects when it has something to send.
     ///
     /// # Panics
     /// If there is no address, or the options are out of range.
@@ -249,7 +250,7 @@ impl Driver {
         self.waker.clone()
     }
 
-    /// Submits an operation that ends by `deadline`. It is sent by the next [`Driver::turn`].
+    /// Submits an operation, which finishes by `deadline` at the latest. It is sent by the next [`Driver::turn`].
     pub fn submit(&mut self, execution_mode: impl Into<ExecutionMode>, payload: Bytes, deadline: Time) -> OperationId {
         let operation = OperationId(self.next_operation);
         self.next_operation += 1;
@@ -300,12 +301,13 @@ impl Driver {
         watch
     }
 
-    /// Returns `bytes` of credit to a watch. Without new credit, a watch stops at [`ClientOptions::watch_credit`].
+    /// Returns `bytes` of credit to a watch. Without new credit, a watch pauses after [`ClientOptions::watch_credit`]
+    /// bytes.
     pub fn consumed(&mut self, watch: WatchId, bytes: usize) {
         self.inputs.push(self.lane_of(watch), ClientInput::Consumed { watch, bytes });
     }
 
-    /// Ends a watch. Reports that were not taken yet may still follow.
+    /// Ends a watch. Events that are already queued can still be returned afterwards.
     pub fn unwatch(&mut self, watch: WatchId) {
         self.inputs.push(self.lane_of(watch), ClientInput::Unwatch { watch });
     }
@@ -319,8 +321,8 @@ impl Driver {
         (watch.0 % self.lanes.len() as u64) as usize
     }
 
-    /// Sends what can be sent, waits for an event until `limit` at the latest, and handles it. May return earlier
-    /// without any finished operation.
+    /// Sends the submitted requests, waits for an event until `limit` at the latest, and handles it. The call can
+    /// return before `limit` although no operation has finished.
     pub fn turn(&mut self, limit: Option<Time>) -> io::Result<()> {
         let results = |driver: &Self| driver.completions.len() + driver.watch_events.len();
         let before = results(self);
@@ -368,8 +370,8 @@ impl Driver {
         self.connections.len()
     }
 
-    /// Picks the next lane in round-robin order that can send at once. If all lanes are full, picks the next one
-    /// anyway.
+    /// Picks, in round-robin order, the next lane that has room for an operation. If all lanes are full, picks the next
+    /// one anyway.
     fn pick_lane(&mut self) -> usize {
         let count = self.lanes.len();
         let mut lanes = (self.next_lane..count).chain(0..self.next_lane);
@@ -409,8 +411,8 @@ impl Driver {
         }
     }
 
-    /// Wakes the lanes whose deadline has passed. Checking all lanes in every iteration would cost too much. So steps
-    /// only lower `wake_at`, and it is computed anew here.
+    /// Wakes the lanes whose deadline has passed. Checking all lanes in every iteration would cost too much. So a step
+    /// only moves `wake_at` earlier, and this function recomputes it.
     fn wake(&mut self) {
         let now = self.clock.now();
         if now < self.wake_at {
@@ -501,7 +503,7 @@ impl Driver {
         }
     }
 
-    /// Continues with the lanes whose names were resolved.
+    /// Attaches the lanes that were waiting for a name lookup that has now finished.
     fn attach_resolved(&mut self) {
         while let Some((name, waiting, mut found)) = self.names.next_result() {
             if let Ok(addresses) = &mut found {
@@ -581,7 +583,8 @@ impl Driver {
         }
     }
 
-    /// Handles whatever is due on one connection. `at` is its position in the last io_uring batch.
+    /// Finishes connecting if necessary, and reads from one connection. `at` is the connection's position in the last
+    /// io_uring batch.
     fn advance(&mut self, number: u64, at: usize) {
         let Some(connection) = self.connections.get_mut(number) else { return };
         connection.ready = false;
@@ -632,7 +635,7 @@ impl Driver {
         }
     }
 
-    /// Connects to the next address of the same name after an attempt failed.
+    /// After a failed attempt, connects to the next address that the host name resolved to.
     fn try_next_address(&mut self, number: u64, error: io::Error) {
         let Some(connection) = self.connections.get_mut(number) else { return };
         let mut others = std::mem::take(&mut connection.others);

@@ -69,7 +69,7 @@ impl Routes {
             self.by_session.remove(&old);
         }
         if let Some(other) = self.by_session.insert(session, lane) {
-            // Two lanes got the same session, which only a faulty node does.
+            // Two lanes have the same session. Only a faulty node causes that.
             self.by_lane[other] = None;
         }
     }
@@ -122,7 +122,7 @@ mod tests {
         // The lane has replaced that session by another.
         routes.mark(1, &mut write(6));
         assert_eq!((routes.claim(&mut written(5)), routes.claim(&mut written(6))), (None, Some(1)));
-        // A node that gives two lanes the same session harms only itself.
+        // If a faulty node gives two lanes the same session, the lane that wrote last gets the response.
         routes.mark(0, &mut write(6));
         assert_eq!(routes.claim(&mut written(6)), Some(0));
         routes.mark(1, &mut write(6));

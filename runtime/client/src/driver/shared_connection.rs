@@ -13,7 +13,7 @@ use std::{
 pub(super) struct SharedConnection {
     pub(super) stream: Stream<ClientResponse>,
     pub(super) address: String,
-    /// Other addresses of the same name that were not tried yet.
+    /// The addresses that the host name resolved to and that were not tried yet.
     pub(super) others: vec::IntoIter<SocketAddr>,
     group: usize,
     pub(super) established: bool,

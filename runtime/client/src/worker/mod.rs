@@ -87,7 +87,7 @@ enum Command {
 
 impl Worker {
     pub fn start(addresses: &[String], client: ClientOptions) -> Result<Self, StoreError> {
-        // The rest of the driver's capacity is left to locks and leases.
+        // Calls get a quarter of the driver's capacity. The rest is reserved for locks and leases.
         let calls_max = client.operations_max.div_ceil(4);
         let driver = Driver::new(addresses, client.into()).map_err(StoreError::Io)?;
         let shared = Arc::new(Shared { waker: driver.waker(), queue: Mutex::default(), seems_replaced: false.into() });
@@ -207,7 +207,7 @@ impl fmt::Debug for Worker {
 }
 
 impl Shared {
-    /// Ignores poisoning: only a failed allocation can panic while the lock is held.
+    /// Locks the queue. Poisoning is ignored, because only a failed allocation can panic while the lock is held.
     fn queue(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -9,7 +9,7 @@ use iosdb_core::{
 use iosdb_store::recipes::{End, Recipe, RecipeInput, RecipeOutput, Report};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// A callback that receives the reports of a recipe. The last one is [`Report::Ended`].
+/// A callback that receives the reports of a recipe. The last report is [`Report::Ended`].
 pub(super) type OnReport = Box<dyn FnMut(Report) + Send>;
 
 struct ActiveRecipe {
@@ -53,19 +53,19 @@ impl Recipes {
         self.running.is_empty()
     }
 
-    /// When to call [`Recipes::advance`] if nothing happens before.
+    /// When to call [`Recipes::advance`] even if no input arrives.
     pub fn deadline(&self) -> Option<Time> {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// Handles a completed operation, unless it belongs to no recipe.
+    /// Passes the outcome of an operation to the recipe that submitted it, if any.
     pub fn completed(&mut self, operation: OperationId, outcome: Outcome) {
         if let Some((id, request)) = self.requests.remove(&operation) {
             self.input(id, RecipeInput::Outcome { request, outcome });
         }
     }
 
-    /// Handles an event of a watch, unless the watch belongs to no recipe.
+    /// Passes a watch event to the recipe that owns the watch, if any.
     pub fn watch_event(&mut self, driver: &mut Driver, event: WatchEvent) {
         let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = event;
         let Some((id, own)) = self.watches.get(&watch).copied() else { return };
@@ -132,7 +132,7 @@ impl Recipes {
         }
     }
 
-    /// Ends all recipes without sending any request, because the thread stops. Their leases expire by themselves.
+    /// Ends all recipes without sending any request, because the thread stops. Their leases expire automatically.
     pub fn abandon(&mut self, why: &str) {
         for running in self.running.values_mut().filter(|running| !running.has_ended) {
             (running.on_report)(Report::Ended(End::Failed(why.to_owned())));

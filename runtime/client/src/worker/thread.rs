@@ -131,7 +131,8 @@ impl EventLoop {
     }
 }
 
-/// Ends every wait, even after a panic: the publishers in the other fields are dropped next.
+/// Wakes every waiting caller, even after a panic. This ends the queued calls; all other waits end when the publishers
+/// in the fields are dropped.
 impl Drop for EventLoop {
     fn drop(&mut self) {
         let mut queue = self.shared.queue();

@@ -121,7 +121,7 @@ impl Call {
 
     // ---- Sending.
 
-    /// Sends a message without backpressure. A stream uses [`Call::send`].
+    /// Sends a message, ignoring backpressure. A streaming call uses [`Call::send`].
     pub fn reply(&self, message: &impl Message) {
         let bytes = Bytes::from(message.encode_to_vec());
         self.inbox.borrow_mut().unread += bytes.len();
@@ -156,7 +156,7 @@ impl Call {
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
-    /// Charges `bytes` that this call keeps for a later message to its memory, until [`Call::release`].
+    /// Counts `bytes`, which this call keeps for a later message, as memory of the call until [`Call::release`].
     pub fn hold(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }

@@ -48,7 +48,7 @@ impl CallEvent {
     }
 }
 
-/// The result of a request that a call waits for.
+/// The result of a request, for the call that is waiting for it.
 #[derive(Debug)]
 pub(super) enum Completion {
     /// The outcome of a read or write of the store.

@@ -114,8 +114,8 @@ impl Calls {
     }
 
     /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] it ends
-    /// the streams that require a leader. Other calls continue: they may have written something, and the error `no
-    /// leader` would mean that they have not.
+    /// the streams that require a leader. Other calls continue: they might have written something, and the error
+    /// `no leader` would tell the client that nothing was written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
         let has_leader = member.status.leader.is_some();
         let mut shared = self.shared.borrow_mut();

@@ -157,7 +157,7 @@ impl Call {
         }
     }
 
-    /// Begins a request whose responses go to this call.
+    /// Sends a request, and routes its responses to this call.
     fn begin(&self, send: impl FnOnce(&mut Shared, RequestId)) -> RequestId {
         let shared = &mut *self.shared.borrow_mut();
         let id = shared.new_request(Owner::Call(self.id));

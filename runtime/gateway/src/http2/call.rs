@@ -114,8 +114,8 @@ impl Stream {
             && message_length(&self.buffer).is_ok_and(|length| length.is_some_and(|length| length <= self.buffer.len()))
     }
 
-    /// Delivers the compressed message that waits, and the plain ones after it. Returns the cost of this work, measured
-    /// in bytes.
+    /// Decompresses and delivers the waiting message, and delivers the uncompressed messages after it. Returns the cost
+    /// of this work, measured in bytes.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> usize {
         let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let (compressed, mut plain) = (self.buffer.split_to(length), Vec::new());
@@ -143,9 +143,9 @@ impl Stream {
         events.push(Event::Cancel { stream });
     }
 
-    /// Takes the messages out of received data, up to the first compressed one.
+    /// Extracts the messages from received data, and stops before the first compressed message.
     fn take(&mut self, stream: u32, mut data: Bytes, events: &mut Vec<Event>) -> Result<(), Error> {
-        // Most data has whole messages, which need no copy.
+        // Received data usually consists of whole messages, which need not be copied.
         while self.buffer.is_empty()
             && let Some(length) = self.plain_length(&data)?
         {
@@ -161,7 +161,7 @@ impl Stream {
             self.deliver(stream, message, events);
         }
         if self.buffer.is_empty() {
-            // The buffer is shared with the messages, and would keep their memory as long as the call runs.
+            // The buffer is shared with the messages, and would keep their memory allocated as long as the call runs.
             self.buffer = BytesMut::new();
         }
         Ok(())
@@ -209,7 +209,7 @@ impl Stream {
         }
     }
 
-    /// Passes `h2` as much as flow control allows. Returns the number of bytes.
+    /// Passes as much of the reply to `h2` as flow control allows. Returns the number of bytes.
     pub fn send(&mut self) -> usize {
         let mut taken = 0;
         while let Some(part) = self.unsent.front_mut() {

@@ -1,5 +1,6 @@
 //! One HTTP/2 connection, as a state machine over bytes. A stream carries a [`call`] of gRPC or a [`plain`] request,
-//! depending on its content type: with TLS, curl, browsers and programs in Go choose HTTP/2 for everything.
+//! depending on its content type. Plain requests occur because curl, browsers and Go programs use HTTP/2 for everything
+//! over TLS.
 //!
 //! `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls it until it makes no more progress, so its
 //! wakers are not needed.
@@ -44,10 +45,10 @@ const STREAM_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-/// How long a connection may have no call, or only calls that wait for the client.
+/// How long a connection may make no progress while it has no call, or has a call that is waiting for the client.
 const IDLE_TIMEOUT: Span = Span::secs(300);
-/// Maximum number of requests from one connection that the driver works on at a time. Further ones wait, so that one
-/// connection cannot make the driver render thousands of pages at once, or read thousands of values that the client
+/// Maximum number of requests from one connection that the driver works on at a time. Further requests wait, so that
+/// one connection cannot make the driver render thousands of pages at once, or read thousands of values that the client
 /// never receives.
 const DRIVER_REQUESTS_MAX: usize = 32;
 

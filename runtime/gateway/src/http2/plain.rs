@@ -14,12 +14,12 @@ use http::{
 };
 use std::task::{Context, Poll};
 
-/// A body that is too long is read up to this length before it is refused. Responding before the body is complete
-/// resets the stream, and curl then reports the reset instead of the response.
+/// Up to this many bytes of an oversized body are read and discarded before the request is refused. Responding before
+/// the body is complete resets the stream, and curl then reports the reset instead of the response.
 const DISCARDED_MAX: usize = 64 << 20;
 
 pub(super) struct Stream {
-    /// The request with as much of its body as has arrived, until it is served.
+    /// The request, with the part of its body that has arrived. `None` once the request is being served.
     request: Option<Request<Vec<u8>>>,
     /// Bytes of the head of `request`.
     head_bytes: usize,
@@ -114,7 +114,7 @@ impl Stream {
         self.request.as_ref().filter(|_| self.body.is_none())
     }
 
-    /// Starts to serve the request that waits.
+    /// Starts to serve the waiting request.
     pub fn serve(&mut self, stream: u32, names: &Names, events: &mut Vec<Event>) {
         let request = self.request.take().expect("it waits");
         self.exchange.serve(stream, request.map(Bytes::from), names, events);

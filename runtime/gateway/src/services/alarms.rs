@@ -1,8 +1,8 @@
 //! The method `Maintenance/Alarm`.
 //!
-//! A member shows NOSPACE while it is over its quota or its disk is full. That alarm blocks only growth and clears
-//! itself, so disarming it changes nothing. An alarm that an operator activates is replicated, and stays until it is
-//! disarmed, as in etcd.
+//! A member reports NOSPACE while it is over its quota or its disk is full. That alarm blocks only writes that add
+//! data, and clears automatically, so disarming it changes nothing. An alarm that an operator activates is replicated,
+//! and stays until it is disarmed, as in etcd.
 
 use super::{only_result, request};
 use crate::{
@@ -42,14 +42,14 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
-/// `etcdctl endpoint health` expects the alarm list to fail if writes fail, because in etcd it goes through the log. So
-/// this refreshes an empty list of leases, a write that changes nothing, is allowed under every alarm, and does not
-/// wait behind other writes.
+/// Fails if writes would fail. `etcdctl endpoint health` expects that of a request to list alarms, because in etcd that
+/// request goes through the log. The check refreshes an empty list of leases. That write changes nothing, is allowed
+/// under every alarm, and does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
     if let Some(text) = call.member(disk_error) {
         return Err(Error::with(Code::Unavailable, text));
     }
-    // Skip the check on a full disk: the client must see its alarm rather than an error.
+    // Skip the check on a full disk: the client must see the NOSPACE alarm rather than an error.
     if call.member(|member| member.storage != Storage::Full) {
         call.execute_urgently(ExecutionMode::Write, request(Operation::Refresh { leases: List::new(&[]) })).await?;
     }

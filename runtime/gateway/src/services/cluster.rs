@@ -15,10 +15,10 @@ use iosdb_core::{
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
-/// The timeout of a membership change. It is below the 5 s of `etcdctl`, so that the client still learns the reason for
-/// a refusal.
+/// The timeout of a membership change. It is shorter than the 5 s timeout of `etcdctl`, so that the client still learns
+/// the reason for a refusal.
 const CHANGE_TIMEOUT: Span = Span::secs(3);
-/// Minimum time for a change to take effect, even if it was accepted just before the timeout.
+/// The minimum time to wait for a change to take effect, even if it was accepted just before the timeout.
 const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
 const POLL_INTERVAL: Span = Span::millis(20);
 
@@ -83,8 +83,8 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
 }
 
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
-/// roster. A refusal is reported only at the timeout, because its cause may be transient: a learner catches up, or
-/// leadership is transferred.
+/// roster. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
+/// is still catching up, or a leadership transfer.
 async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     if call.member(MemberStatus::is_learner) {
         return Err(error::AT_LEARNER);
@@ -122,7 +122,7 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     }
 }
 
-/// Waits until the epoch of a change that may have been proposed is in force at this member.
+/// Waits until the epoch of `change` is in force at this member. The change might not have been proposed at all.
 async fn await_epoch(call: &Call, change: &Change, deadline: Time) -> Result<Roster, Error> {
     loop {
         let roster = roster(call).await?;
@@ -176,7 +176,7 @@ fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
     Some(format!("{scheme}://{address}"))
 }
 
-/// The `host:port` of the only URL. A member has one address for its peers.
+/// Extracts `host:port` from `urls`. There must be exactly one URL, because a member has only one peer address.
 fn peer_address(urls: &[String]) -> Result<String, Error> {
     let [url] = urls else { return Err(error::BAD_MEMBER_URLS) };
     let address = url.split_once("://").map(|(_, address)| address.trim_end_matches('/'));

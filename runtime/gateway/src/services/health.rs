@@ -1,7 +1,7 @@
 //! The service `grpc.health.v1.Health`, which load balancers and the probes of Kubernetes call.
 //!
-//! The empty service name stands for the whole server, which is serving if `/readyz` succeeds. etcd, in contrast,
-//! always reports that it is serving.
+//! The empty service name stands for the whole server, whose status is `SERVING` if `/readyz` succeeds. etcd, in
+//! contrast, always reports that it is serving.
 
 use super::decode;
 use crate::{
@@ -12,7 +12,7 @@ use iosdb_core::Span;
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// The service name for liveness probes. Like `/livez`, it is serving as long as the member responds.
+/// The service name for liveness probes. Like `/livez`, it reports `SERVING` as long as the member responds.
 const LIVENESS: &str = "liveness";
 const CHECK_INTERVAL: Span = Span::secs(1);
 

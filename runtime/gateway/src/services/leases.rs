@@ -13,7 +13,7 @@ use crate::{
 use iosdb_core::{LeaseId, Span, client::ExecutionMode, message::ReadMode};
 use iosdb_store::{List, Operation, encode_list};
 
-/// The longest time to live that etcd grants, in seconds. Ios shortens it to a hundred years.
+/// The longest time to live that etcd grants, in seconds. Ios accepts it, but grants at most a hundred years.
 const TTL_MAX: i64 = 9_000_000_000;
 /// Maximum number of leases refreshed by one request.
 const REFRESHED_MAX: usize = 10_000;
@@ -46,8 +46,8 @@ pub async fn revoke(call: &Call, revoke: LeaseRevokeRequest) -> Result<LeaseRevo
     Ok(LeaseRevokeResponse { header: call.header(revision) })
 }
 
-/// Answers keep-alives in order. All buffered ones are batched into one request. An unknown lease gets a TTL of 0, not
-/// an error.
+/// Answers keep-alives in order. All buffered keep-alives are batched into one request. An unknown lease gets a TTL of
+/// 0, not an error.
 pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     while let Some(first) = call.message().await {
         let mut ids = vec![decode::<LeaseKeepAliveRequest>(first)?.id];

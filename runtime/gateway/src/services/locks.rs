@@ -1,4 +1,4 @@
-//! The service `Lock`: a lock for clients that do not implement locking themselves. It is mutually exclusive with
+//! The service `Lock`: a lock for clients that do not implement locking themselves. It takes the same locks as
 //! `etcdctl lock` and `ios lock`.
 
 use super::{OperationResult, only_result, recipes::RecipeDriver, request};
@@ -25,8 +25,9 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
 
 /// Waits until a contender has won. Returns the current revision and the contender's key.
 ///
-/// Once the contender's key may exist, a request that times out or finds no leader is retried. After an error the
-/// client would call again with the same lease, and the late cleanup of this call could delete the key of the new call.
+/// Once the contender's key might have been created, a request that times out or finds no leader is retried. If this
+/// call failed instead, the client would call again with the same lease, and the late cleanup of this call could delete
+/// the key of the new call.
 pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
     let mut driver = RecipeDriver::start(call, contender);
     loop {

@@ -1,4 +1,4 @@
-//! The service `Maintenance`. Ios has nothing to defragment, so that method has little to do. `Snapshot` sends a
+//! The service `Maintenance`. Ios has nothing to defragment, so `Defragment` does nothing. `Snapshot` sends a
 //! [backup](iosdb_store::files::backup), and `Alarm` is in [`super::alarms`].
 
 use super::{OperationResult, alarms, only_result, request};
@@ -23,7 +23,7 @@ use iosdb_store::{
     files::backup::{Encoder, Head},
 };
 
-/// The timeout of a snapshot that makes no progress.
+/// How long to wait for a snapshot that makes no progress.
 const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
 /// Delay before a request to this member is retried.
 const RETRY_AFTER: Span = Span::millis(20);
@@ -72,8 +72,8 @@ pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeade
     }
 }
 
-/// A hash of all keys at a revision, from this member's own state, which is read in pieces. It is equal at all members
-/// that have that revision. Also returns the revision itself and the current one.
+/// Hashes all keys at a revision, reading this member's own state in pages. The hash is equal at all members that have
+/// that revision. Returns the hash, the hashed revision and the current revision.
 async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revision), Error> {
     let mut hash = crc32fast::Hasher::new();
     // Hash a constant first: the CRC of empty input is 0, which clients treat as a missing hash.
@@ -131,7 +131,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let snapshot = durable_snapshot(call, current).await?;
     let (cluster, member, unix_ns) = call.member(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
-    // An upper bound, because the backup leaves out parts of the snapshot.
+    // The remaining bytes. This is an upper bound, because the backup leaves out parts of the snapshot.
     let mut left = snapshot.seal.length;
     let send = async |blob: Bytes, remaining_bytes: u64| {
         let header = call.header(snapshot.revision);

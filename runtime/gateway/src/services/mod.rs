@@ -25,7 +25,7 @@ use bytes::Bytes;
 use iosdb_store::{Keys, Operation, OperationReply as OperationResult, Pair, Reply, encode_list};
 use prost::Message;
 
-/// The function that serves a method, by the path of its requests.
+/// Returns the function that serves the gRPC method at `path`.
 pub(crate) fn find(path: &str) -> Option<fn(Call) -> CallFuture> {
     macro_rules! methods {
         ($($path:literal => $serve:ident($function:path),)*) => {
@@ -129,8 +129,8 @@ fn keys<'a>(key: &'a [u8], range_end: &'a [u8]) -> Keys<'a> {
     }
 }
 
-/// The result of each operation in a reply of the store. If the reply was lost and the session no longer has it, the
-/// request counts as timed out.
+/// The result of each operation in a reply of the store. If the reply was lost and the session no longer stores a copy,
+/// the request counts as timed out.
 fn results(reply: &Bytes) -> Result<Vec<OperationResult<'_>>, Error> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(results)) => Ok(results),

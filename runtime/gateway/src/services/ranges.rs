@@ -1,7 +1,8 @@
 //! Range reads. etcd returns a range in one response, however long it is.
 //!
-//! The store returns a bounded part and the key to continue from. So a long range is read in pages, all at the revision
-//! of the first one. The response also has the total number of keys, which may need a separate count operation.
+//! The store returns a page of limited size, and the key to continue from. So a long range is read in pages, all at the
+//! revision of the first page. The response also has the total number of keys, which may need a separate count
+//! operation.
 //!
 //! The store can sort only what fits into one reply. So the store sorts ranges that have a limit, and the gateway sorts
 //! the others. If a range with a limit does not fit either, it is read again without a limit, sorted here, and then
@@ -26,7 +27,8 @@ use iosdb_store::{By, Codec as _, Found, Operation, Order, Part, Range};
 /// How a range is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReadStrategy {
-    /// In one request, because later pages could not read the same state as a transaction that writes.
+    /// In one request. This is for a transaction that writes, because later pages could not read the state that the
+    /// transaction saw.
     SingleRequest,
     Paged,
     /// In pages without a limit, to be sorted by the gateway.
@@ -42,7 +44,7 @@ impl ReadStrategy {
         }
     }
 
-    /// Number of keys to ask for, `None` for all.
+    /// The number of keys to ask the store for; `None` means all.
     fn limit(self, request: &RangeRequest) -> Option<u64> {
         let limit = Some(request.limit.cast_unsigned()).filter(|_| request.limit > 0 && self != Self::Unsorted)?;
         // The store bounds its scan, and may stop without knowing whether a key follows. Asking for one extra key shows
@@ -106,7 +108,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<
     if request.count_only {
         return count(request);
     }
-    // As an upper bound, 0 means none.
+    // An upper bound of 0 means that there is no upper bound.
     let within = |first: i64, last: i64| {
         let last = if last == 0 { u64::MAX } else { last.max(0).cast_unsigned() };
         (Revision(first.max(0).cast_unsigned()), Revision(last))
@@ -124,7 +126,7 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<
     }
 }
 
-/// As in etcd, an unknown sort order leaves the keys in their own order.
+/// As in etcd, an unknown sort order leaves the result in key order.
 fn order(request: &RangeRequest) -> Order {
     if SortOrder::try_from(request.sort_order).is_err() {
         return Order::default();
@@ -196,7 +198,7 @@ impl PartialRange {
         self.next.is_none() && self.next_counted.is_none()
     }
 
-    /// Reads the remaining pages, at the revision of the first.
+    /// Reads the remaining pages, at the revision of the first page.
     pub async fn read_remaining(
         &mut self,
         call: &Call,

@@ -19,7 +19,7 @@ const CREDIT: u32 = 1 << 10;
 /// How long to wait after a watch was refused.
 const RETRY_AFTER: Span = Span::millis(100);
 
-/// The revision and the store's reply, or the error of etcd for a failed request.
+/// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;
 
 /// Drives a recipe that has one request at a time. Dropping it releases the recipe, so a call that fails or is
@@ -28,7 +28,7 @@ pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,
     pub recipe: R,
     outputs: Vec<RecipeOutput>,
-    /// The ids of the open watch, in the recipe and at the node.
+    /// The two ids of the open watch: the recipe's and the node's.
     watch: Option<(WatchId, RequestId)>,
     releases_on_drop: bool,
 }
@@ -49,7 +49,8 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         self.recipe.step(self.call.now(), input, &mut self.outputs);
     }
 
-    /// Runs the recipe until it has processed the outcome of its next request. The outer error is fatal.
+    /// Runs the recipe until it has processed the outcome of its next request. The outer error ends the call; the inner
+    /// error is that of the request.
     pub async fn next_result(&mut self) -> Result<RequestResult, Error> {
         loop {
             while !self.outputs.is_empty() {

@@ -25,7 +25,8 @@ const LIST_MAX: usize = 128;
 
 // ---- Checks.
 
-/// Returns whether the transaction may both put and delete a key, which etcd accepts in some cases.
+/// Validates a transaction. Returns whether it might both put and delete the same key, which etcd accepts in some
+/// cases.
 pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     let count = 1 + check_operations(transaction, LIST_MAX)?;
     // The next check compares each put with each deletion, so limit their number first.
@@ -63,7 +64,7 @@ fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Err
     Ok(count)
 }
 
-/// The keys that a branch may put or delete.
+/// The keys that a branch might put or delete.
 #[derive(Default)]
 struct Writes<'a> {
     put: BTreeSet<&'a [u8]>,
@@ -82,8 +83,9 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Refuses a branch that may put one key twice, or both put and delete a key. Only one branch of a nested transaction
-/// is executed, so both may put the same key. As in etcd, a nested transaction may delete what an earlier one puts.
+/// Refuses a branch that might put one key twice, or both put and delete a key. Only one branch of a nested transaction
+/// is executed, so its two branches are allowed to put the same key. As in etcd, a nested transaction is allowed to
+/// delete a key that an earlier nested transaction puts.
 fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let requests = || operations.iter().filter_map(|operation| operation.request.as_ref());
     let mut writes = Writes::default();
@@ -109,7 +111,7 @@ fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
 
 // ---- Requests.
 
-/// Whether any branch may write.
+/// Whether any branch contains a write.
 pub(super) fn writes(transaction: &TxnRequest) -> bool {
     transaction.success.iter().chain(&transaction.failure).any(|operation| match &operation.request {
         Some(Request::RequestTxn(nested)) => writes(nested),
@@ -170,14 +172,16 @@ fn operations(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec
     out
 }
 
-/// Translates a compare for the store. A missing operand, or one for another target, counts as 0 or as empty.
+/// Translates a compare for the store. An operand that is missing, or whose type does not match the target, counts as 0
+/// or as empty.
 fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
     let keys = keys(&compare.key, &compare.range_end);
     let fixed = |holds| {
         let relation = if holds { Relation::NotEqual } else { Relation::Equal };
         store::Compare { keys, relation, target: Target::Version(u64::MAX) }
     };
-    // In etcd, an unknown relation holds, except for the value of a missing key. An unknown target counts as equal.
+    // In etcd, a compare with an unknown relation is true, unless it compares the value of a missing key. An unknown
+    // target counts as equal.
     match (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target)) {
         (Err(_), Ok(CompareTarget::Value)) => return store::Compare { keys, ..store::Compare::present(b"") },
         (Err(_), _) => return fixed(true),
@@ -200,7 +204,8 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
         (CompareTarget::Value, Some(TargetUnion::Value(value))) => Target::Value(value),
         (CompareTarget::Value, _) => Target::Value(b""),
     };
-    // The store has no negative versions and revisions. So every stored one is greater than a negative number.
+    // The store has no negative versions and revisions. So every stored version or revision is greater than a negative
+    // number.
     let is_below_all = number < 0 && compare.target() != CompareTarget::Lease;
     let relation = match compare.result() {
         CompareResult::Less if is_below_all => return fixed(false),
@@ -271,7 +276,7 @@ fn take_branch<'a>(
 }
 
 impl PartialTxn<'_> {
-    /// Reads the remaining pages of long ranges. Only read-only transactions have any.
+    /// Reads the remaining pages of long ranges. Only read-only transactions are read in pages.
     pub async fn read_remaining(&mut self, call: &Call, revision: Revision) -> Result<(), Error> {
         for (path, request, mut partial) in std::mem::take(&mut self.ranges) {
             partial.read_remaining(call, request, revision).await?;
@@ -289,7 +294,8 @@ impl PartialTxn<'_> {
 }
 
 /// Gives each inner response a header that holds only the revision after its operation. So a watch that starts just
-/// after a range's revision sees the writes that follow the range. `revision` is the one after the whole transaction.
+/// after a range's revision sees the writes that follow the range. `revision` is the revision after the whole
+/// transaction.
 pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();
     collect_headers(response, &mut headers);

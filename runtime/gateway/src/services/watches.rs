@@ -1,6 +1,6 @@
 //! The service `Watch`: many watches share one stream.
 //!
-//! The requests of a stream are answered in their order. A watch without a start revision begins after the current
+//! The requests of a stream are answered in order. A watch without a start revision begins after the current
 //! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and no
 //! write that ended before it requested the watch. A member without a leader serves watches from its own state, as in
 //! etcd.
@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const NO_WATCH: i64 = -1;
 /// Bytes of events that the member may send before the client has read them.
 const CREDIT: u32 = 1 << 20;
-/// Bytes of events in one fragment, if the client asks for fragments. Exceeded by one event at most.
+/// Bytes of events in one fragment, if the client asks for fragments. A fragment can exceed this by at most one event.
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// How often a watch with `progress_notify` gets a notification while it has no events.
 const PROGRESS_INTERVAL: Span = Span::secs(5);
@@ -59,14 +59,15 @@ struct StreamWatch {
     next: Revision,
     /// Bytes of events whose credit is not yet returned to the member.
     consumed: u32,
-    /// The events of revision `next` so far, if the revision arrives in parts. They are held back even if the client
+    /// If revision `next` arrives in parts, the parts received so far. They are held back even if the client
     /// accepts fragments: clients expect no message of another watch between two fragments.
     parts: Vec<Bytes>,
     wants_progress: bool,
     fragments: bool,
-    /// The member's revision at the time of the pending progress request.
+    /// The member's revision when the gateway asked the member for this watch's progress. `None` once the member has
+    /// answered.
     progress_requested_at: Option<Revision>,
-    /// Whether the answer to the pending progress request triggers a progress notification.
+    /// Whether to send the client a progress notification when the member reports this watch's progress.
     is_notification_due: bool,
 }
 
@@ -77,14 +78,14 @@ struct WatchStream<'c> {
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended: BTreeSet<i64>,
     last: i64,
-    /// The result of the last read of the current revision, with the number of messages that had arrived before that
+    /// The number of messages that had arrived before the current revision was last read, and the revision that was
     /// read.
     current: (u64, Revision),
     /// Number of messages handled.
     handled: u64,
-    /// The watches that the client's pending progress request still waits for.
+    /// While a client's progress request is unanswered: the watches whose progress is not known yet.
     awaited: Option<BTreeSet<i64>>,
-    /// When to send notifications and to open watches again.
+    /// When to send progress notifications. The next field says when to reopen watches.
     notify_at: Option<Time>,
     retry_at: Option<Time>,
 }
@@ -198,8 +199,8 @@ impl WatchStream<'_> {
         }
     }
 
-    /// The current revision, as read after the message that is being handled had arrived. Messages that had arrived
-    /// together share one read.
+    /// Returns a revision that was read after the current message arrived. Messages that arrived together share one
+    /// read.
     async fn current_revision(&mut self) -> Revision {
         if self.current.0 < self.handled {
             let received = self.call.received();
@@ -263,7 +264,8 @@ impl WatchStream<'_> {
         }
         let Some(progress_requested_at) = watch.progress_requested_at else { return };
         if next <= progress_requested_at {
-            // The member has not caught up yet. Ask again, because it sends nothing by itself if it finds no events.
+            // The member has not caught up yet. Ask again, because without a request it sends nothing unless it finds
+            // events.
             return self.call.add_credit(tag, 0);
         }
         watch.progress_requested_at = None;
@@ -314,7 +316,7 @@ impl WatchStream<'_> {
         self.report_progress().await;
     }
 
-    /// Opens watches again, and asks for the progress of those whose clients want notifications.
+    /// Opens watches again, and asks for the progress of the watches whose clients want notifications.
     fn wake(&mut self) {
         let now = self.call.now();
         if self.retry_at.is_some_and(|time| time <= now) {
@@ -349,7 +351,7 @@ impl WatchStream<'_> {
         self.report_progress().await;
     }
 
-    /// Adds a new watch to the pending progress request, if there is one.
+    /// Adds a new watch to the client's unanswered progress request, if there is one.
     fn join_progress(&mut self, id: i64) {
         let revision = self.call.member(|member| member.status.revision);
         let (Some(awaited), Some(watch)) = (&mut self.awaited, self.watches.get_mut(&id)) else { return };
@@ -384,15 +386,15 @@ impl StreamWatch {
         std::mem::take(&mut self.parts)
     }
 
-    /// Asks the member for the progress of this watch. For a closed watch, the first response after reopening reports
-    /// it.
+    /// Asks the member for the progress of this watch. If the watch is closed, the first response after reopening
+    /// reports the progress.
     fn request_progress(&mut self, call: &Call, revision: Revision) {
         self.progress_requested_at = Some(revision);
         self.tag.into_iter().for_each(|tag| call.add_credit(tag, 0));
     }
 }
 
-/// Sends the events in these payloads, if there are any, as one response or as its fragments.
+/// Sends the events in `payloads` as one response, or in fragments. Sends nothing if there are no events.
 async fn send_events(call: &Call, base: &WatchResponse, payloads: &[Bytes], fragments: bool) {
     let (mut events, mut size) = (Vec::new(), 0);
     for payload in payloads {

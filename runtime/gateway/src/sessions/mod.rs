@@ -1,8 +1,8 @@
 //! The gateway's only path to the cluster: local connections to the node of its member.
 //!
 //! Reads and writes of the store go through a pool of [sessions](session). A session has at most 64 writes in flight,
-//! so the pool grows with the load. When it is exhausted, requests are refused. Urgent requests have a session of their
-//! own, so that leases are kept alive and health checks answered under any load.
+//! so the pool grows with the load. When the pool is exhausted, requests are refused. Urgent requests have a session of
+//! their own, so that leases are kept alive and health checks answered under any load.
 //!
 //! Watches and requests about the member itself need no session. They use the [`DIRECT`] connection.
 
@@ -32,7 +32,7 @@ pub(crate) struct StoreRequest {
     pub execution_mode: ExecutionMode,
     pub caller: Caller,
     pub payload: Bytes,
-    /// The outcome is known by this time, or reported as unknown.
+    /// The request gets an outcome by this time, even if that outcome is "unknown".
     pub deadline: Time,
     /// The request is a keep-alive or a health check, and must not queue behind other requests.
     pub is_urgent: bool,

@@ -1,5 +1,5 @@
 //! One session: the client state machine that remote clients use, connected to the node in memory. So retries,
-//! exactly-once execution and the three outcomes of a request hold for clients of etcd too.
+//! exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to clients of etcd too.
 //!
 //! The client's only endpoint is the node of this member, so the client need not verify the cluster. If another member
 //! leads, the node forwards the requests ([`ConnectionId::is_local`]). Without a leader, or if a forwarded request is
@@ -29,7 +29,7 @@ pub(super) struct Outbox {
 #[derive(Debug)]
 pub(super) struct Session {
     client: Client,
-    /// The current or next connection. Each number is used once.
+    /// The id of the current connection, or of the next one while disconnected. No id is used twice.
     connection: ConnectionId,
     is_connected: bool,
     /// This buffer and the next are empty between steps, and kept to reuse their allocations.

@@ -111,7 +111,7 @@ impl Http2Client {
 const PUT: &str = r#"{"key": "YQ==", "value": "MQ=="}"#;
 
 #[test]
-fn json_is_served_with_its_statuses() {
+fn json_requests_get_the_right_http_status() {
     let mut client = Http2Client::new();
     let (status, body) = client.ask("POST /v3/kv/put", &[], PUT);
     assert!(status == 200 && body.contains(r#""revision":"2""#), "{status} {body}");
@@ -179,7 +179,7 @@ fn driver_requests_are_limited_per_connection() {
 }
 
 #[test]
-fn browsers_have_the_same_rules() {
+fn browser_origin_is_checked_over_http2() {
     let mut client = Http2Client::new();
     assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://10.0.0.1:2379")], PUT).0, 200);
     assert_eq!(client.ask("POST /v3/kv/put", &[("origin", "https://evil.example")], PUT).0, 403);

@@ -50,7 +50,7 @@ impl JsonClient {
         self.take()
     }
 
-    /// The answer without its header.
+    /// Calls a method, and returns the JSON answer without its `header` field.
     fn call(&mut self, path: &str, request: &Value) -> Value {
         let (status, body) = self.post(path, "", &request.to_string());
         let mut answer: Value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("no JSON: {body}"));

@@ -1,8 +1,8 @@
-//! The requests of an API server of Kubernetes, and the answers that it relies on.
+//! The requests of a Kubernetes API server, and the answers that it relies on.
 //!
-//! The API server creates, changes and deletes an object by a transaction that compares its last revision. It reads
-//! lists in pages of one revision, watches from that revision on, and compacts the history taking turns with other API
-//! servers.
+//! The API server creates, changes and deletes an object by a transaction that compares the object's last revision. It
+//! reads lists in pages that all have the same revision, watches from that revision on, and takes turns with other API
+//! servers to compact the history.
 
 use super::{World, bytes, failure, keys::keys};
 use crate::{
@@ -21,7 +21,7 @@ use iosdb_core::Span;
 
 const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 
-/// Executes a request if the key's target has this value. Otherwise, returns the key as it is.
+/// Executes `then` if the key's `target` field equals `union`. Otherwise, reads the key.
 fn commit(world: &mut World, key: &str, target: CompareTarget, union: TargetUnion, then: Request) -> TxnResponse {
     let (result, key) = (CompareResult::Equal as i32, bytes(key));
     let compare =
@@ -31,8 +31,8 @@ fn commit(world: &mut World, key: &str, target: CompareTarget, union: TargetUnio
     world.call("/etcdserverpb.KV/Txn", &TxnRequest { compare: vec![compare], success, failure }).unwrap()
 }
 
-/// Writes an object that was last written at `revision`; 0 creates it. Returns the revision of the write, or that of
-/// the object if it has changed meanwhile.
+/// Writes an object if it was last written at `revision`; revision 0 creates the object. Returns the revision of the
+/// write. If the object has changed meanwhile, the error is its current revision.
 fn write(world: &mut World, key: &str, value: &str, revision: i64, lease: i64) -> Result<i64, i64> {
     let put = Request::RequestPut(PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() });
     let response = commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);

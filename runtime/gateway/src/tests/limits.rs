@@ -63,7 +63,7 @@ fn a_body_that_is_still_arriving_counts_as_memory() {
 fn replies_count_as_memory_until_the_socket_takes_them() {
     let mut world = World::new();
     put(&mut world, "a", MIB / 2);
-    // This client allows any amount of data, and then reads nothing.
+    // This client's flow control windows allow any amount of data, but it reads nothing.
     world.client = Client::with_windows("http://h:2379", 1 << 30, 1 << 30);
     world.limit(Limits::default());
     let calls = (0..40).map(|_| {

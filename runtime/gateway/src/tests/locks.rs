@@ -40,7 +40,7 @@ fn lock_is_granted_in_queue_order() {
         assert_eq!(call.next::<LockResponse>(&mut world), None);
         call
     });
-    // The second waiter cancels, and leaves no key behind.
+    // The first of the two waiters cancels, and leaves no key behind.
     waiting[0].sender.send_reset(h2::Reason::CANCEL);
     world.run();
     let keys = world.range(&RangeRequest { key: bytes("m/"), range_end: bytes("m0"), ..Default::default() }).unwrap();

@@ -33,7 +33,7 @@ pub(super) fn roster() -> Roster {
     }
 }
 
-/// Carries out a change of the members at once.
+/// Applies a membership change immediately.
 pub(super) fn apply(roster: &mut Roster, change: Change) {
     let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
     let disk = |nonce, addresses| RosterDisk { nonce, addresses, silent: None, commit_index: None };

@@ -60,7 +60,7 @@ struct World {
     /// Whether the test world treats all HTTP requests as readiness checks, and answers them.
     checks_readiness: bool,
     client: client::Client,
-    /// Maximum bytes delivered at once.
+    /// The gateway gets the client's bytes in pieces of at most this size.
     pub piece: usize,
 }
 
@@ -230,7 +230,7 @@ impl World {
                 ClientResponse::Snapshot { tag, snapshot, written: 0 }
             }
             ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { seal, number }), .. } => {
-                // The snapshot is one part.
+                // The snapshot consists of a single part, whose length is in the first four bytes.
                 let mut payload = vec![number as u8; seal.bytes_of(number)];
                 if number == 0 {
                     payload[..4].copy_from_slice(&(seal.length as u32 - 4).to_le_bytes());
@@ -264,7 +264,7 @@ impl World {
         Ok(reply.into())
     }
 
-    /// The member is ready while it has a leader. Returns whether there was a check.
+    /// Answers readiness checks: the member is ready while it has a leader. Returns whether there was a check.
     fn serve_readiness_checks(&mut self) -> bool {
         let checks = if self.checks_readiness { self.gateway.take_requests() } else { Vec::new() };
         for check in &checks {

@@ -119,7 +119,8 @@ fn invalid_transactions_have_the_errors_of_etcd() {
     assert_eq!(execute(&mut world, &many(129)), too_many);
     let nested_too_many = then(vec![op(Request::RequestTxn(many(128)))]);
     assert_eq!(execute(&mut world, &nested_too_many), too_many);
-    // The lists are short, but there are many of them. The last one fits exactly.
+    // Each list is within its limit, but the total is limited too. With 12 operations in the last list, the total is
+    // exactly at the limit.
     let lists = |lists: usize, last: usize| {
         let list = |number, length| nested((0..length).map(|key| put(&format!("{number}/{key}"))).collect(), vec![]);
         then((0..lists).map(|number| list(number, 100)).chain([list(lists, last)]).collect())

@@ -1,4 +1,4 @@
-//! Connections, calls, and the methods about members.
+//! Connections, calls, and the maintenance and health methods.
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
@@ -45,7 +45,7 @@ fn invalid_messages_end_their_call_only() {
 }
 
 #[test]
-fn calls_may_be_cancelled_before_they_are_seen() {
+fn cancelling_calls_before_the_gateway_sees_them_keeps_the_connection() {
     let mut world = World::new();
     let mut calls: Vec<_> = (0..50).map(|_| world.open("/etcdserverpb.KV/Range", &[])).collect();
     // The client sends everything before the gateway has its next turn.

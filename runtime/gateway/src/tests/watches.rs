@@ -239,7 +239,7 @@ fn requested_progress_waits_for_watches_that_were_created_meanwhile() {
     create(&mut stream, watch("a", 8));
     let expected = ["1 created r10", "1 +a@8 r8", "1 +a@9 r9", "1 +a@10 r10", "-1 r10"];
     assert_eq!(responses(&mut stream, &mut world), expected);
-    // A watch that starts in the future prevents an answer.
+    // The progress request gets no answer while a watch starts at a future revision.
     ask_for_progress(&mut stream);
     create(&mut stream, watch("a", 99));
     assert_eq!(responses(&mut stream, &mut world), ["2 created r10"]);

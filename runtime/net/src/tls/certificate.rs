@@ -1,4 +1,4 @@
-//! The fields of an X.509 certificate (RFC 5280) that `rustls` does not show. `rustls` cannot read certificates of
+//! The fields of an X.509 certificate (RFC 5280) that `rustls` does not expose. `rustls` cannot read certificates of
 //! version 1 at all.
 
 use der::{
@@ -44,7 +44,7 @@ pub(super) struct Certificate {
     signed: Vec<u8>,
     signature_algorithm: Vec<u8>,
     signature: Vec<u8>,
-    /// Its DNS names and IP addresses, encoded.
+    /// The certificate's DNS names and IP addresses, encoded.
     pub names: Vec<Vec<u8>>,
     pub is_ca: bool,
     pub has_name_constraints: bool,
@@ -52,7 +52,7 @@ pub(super) struct Certificate {
     usages: Option<Vec<Vec<u8>>>,
 }
 
-/// One value of DER.
+/// One DER-encoded value.
 #[derive(Clone, Copy)]
 struct Element<'a> {
     /// The whole encoded element, including its tag and length.
@@ -60,7 +60,7 @@ struct Element<'a> {
     content: &'a [u8],
 }
 
-/// The values that follow each other in `bytes`.
+/// Splits `bytes` into consecutive DER values.
 fn elements(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     let (mut reader, mut all) = (SliceReader::new(bytes).ok()?, Vec::new());
     while !reader.is_finished() {
@@ -145,12 +145,12 @@ impl Certificate {
         Some(())
     }
 
-    /// Whether its extended key usage includes `usage`.
+    /// Whether the certificate's extended key usage includes `usage`.
     pub fn allows(&self, usage: &[u8]) -> bool {
         self.usages.as_ref().is_none_or(|usages| usages.iter().any(|allowed| allowed == usage || allowed == ANY_USAGE))
     }
 
-    /// The common name of its subject. If there are several, the last one is used, as in etcd.
+    /// The common name of the certificate's subject. If there are several, the last one is used, as in etcd.
     pub fn common_name(&self) -> Option<String> {
         let mut name = None;
         for set in elements(&self.subject)? {

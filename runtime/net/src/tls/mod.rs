@@ -1,7 +1,7 @@
 //! TLS for a [`Pipe`](crate::Pipe), as server and as client.
 //!
-//! A [`Session`] is a state machine over bytes. [`Certificates`] keeps the files of a server current, and [`verify`]
-//! checks the certificates of the other side.
+//! A [`Session`] is a state machine over bytes. [`Certificates`] reloads a server's files when they change, and
+//! [`verify`] checks the certificates of the other side.
 
 mod certificate;
 mod provider;
@@ -33,9 +33,10 @@ use std::{
 };
 use verify::Verifier;
 
-/// Maximum size of a file: twenty times the size of the bundle of all public certificate authorities.
+/// Maximum size of a file in bytes: twenty times the size of the bundle of all public certificate authorities.
 const FILE_MAX: u64 = 4 << 20;
-/// Advice for a key or certificate that cannot be used, and the extra option for a server certificate.
+/// Advice for a key or certificate that cannot be used, with an `openssl` command. The next constant is the extra
+/// option for a server certificate.
 const HOW_TO_ISSUE: &str = "This makes a good one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
     ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.crt -subj /CN=NAME -days 365 \
     -addext basicConstraints=CA:false";
@@ -77,7 +78,7 @@ struct Contents {
 /// The parsed and validated contents of the files.
 struct LoadedFiles {
     config: Arc<ServerConfig>,
-    /// The member's certificate comes first.
+    /// The certificate chain. The member's own certificate comes first.
     chain: Vec<Certificate>,
     authorities: Vec<Certificate>,
 }
@@ -109,7 +110,7 @@ impl TlsFiles {
     }
 }
 
-/// The configuration of a client that speaks the protocol `alpn`. The files are those that `etcdctl` takes too: the
+/// The configuration of a client that speaks the protocol `alpn`. It takes the same files as `etcdctl`: the
 /// certificate of the trusted authority, and the client's own certificate with its private key.
 pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>, alpn: &[u8]) -> Result<ClientConfig, TlsFileError> {
     let config = ClientConfig::builder_with_provider(provider());
@@ -142,7 +143,8 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsFileError> {
     }
 }
 
-/// Combines a certificate chain with the PEM text of its private key. Each comes with the path of its file.
+/// Combines a certificate chain with the PEM text of its private key. Each argument includes the path of its file, for
+/// error messages.
 fn identity(
     (certificate, chain): (&Path, &[Certificate]),
     (path, text): (&Path, &[u8]),

@@ -1,4 +1,5 @@
-//! The cryptography for TLS: that of `ring`, and ECDSA on the curve P-521, which `ring` lacks and etcd accepts.
+//! The cryptography for TLS: the algorithms of `ring`, plus ECDSA on the curve P-521, which `ring` lacks and etcd
+//! accepts.
 
 use p521::{
     FieldBytes, SecretKey,

@@ -43,11 +43,12 @@ pub struct TlsStatus {
     pub valid_from: u64,
     /// Why the files on disk are rejected, if they are.
     pub reload_error: Option<String>,
-    /// Number of reads that found rejected files. It keeps growing until the files are corrected.
+    /// How many times the files were read and rejected. It keeps growing until the files are corrected.
     pub reload_failures: u64,
     /// The extended key usage of the certificate in use includes server authentication.
     pub is_for_servers: bool,
-    /// Why some clients may fail with the files in use, apart from the dates and the usage of the certificate.
+    /// A defect of the files in use that might make some clients fail. Invalid dates and a wrong key usage are reported
+    /// by the other fields.
     pub defect: Option<String>,
 }
 
@@ -72,7 +73,8 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// Reads the files, and starts the thread that reads them again. Clients know this member by `address`.
+    /// Reads the files, and starts the thread that reads them again. `address` is the address at which clients reach
+    /// this member.
     pub fn watch(files: TlsFiles, address: Option<&str>) -> Result<Self, TlsFileError> {
         let unix = || unix_ns() / 1_000_000_000;
         let (needs_client_certificates, certificate) = (files.client_ca.is_some(), files.certificate.clone());
@@ -128,7 +130,7 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// `unix` is the time of day in seconds since 1970, here and below.
+    /// Loads the files. In this and the following methods, `unix` is the time in seconds since 1970.
     pub fn new(files: TlsFiles, address: Option<&str>, unix: u64) -> Result<Self, TlsFileError> {
         let in_use = files.read()?;
         let loaded = files.load(&in_use)?;
@@ -265,7 +267,8 @@ impl Reloader {
 }
 
 impl LoadedFiles {
-    /// The member's certificate and the intermediate ones above it. Clients ignore a root that is sent to them.
+    /// The member's certificate and the intermediate certificates that lead to the root. Clients ignore a root that is
+    /// sent to them.
     fn path(&self) -> Vec<&Certificate> {
         let issuer = |below: &&Certificate| {
             self.chain[1..].iter().find(|above| above.subject == below.issuer && !above.is_self_issued())

@@ -100,7 +100,8 @@ impl Session {
         output
     }
 
-    /// During the handshake the text stays in `unsent`, where it is counted.
+    /// Encrypts the queued plain text. During the handshake the text stays in `unsent`, so that it still counts as
+    /// queued.
     fn encrypt(&mut self) {
         if !self.connection.is_handshaking() {
             let plain = std::mem::take(&mut self.unsent);

@@ -59,7 +59,7 @@ impl Fixture {
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     }
 
-    /// Connects to a member with these certificates. Returns the client and the bytes that arrive.
+    /// Connects to a member with these certificates. Returns the client and the plain text that the member received.
     fn handshake(&self, to: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
         let (mut client, mut session) = (self.client(has_certificate), to.session().unwrap());
         client.writer().write_all(b"hello").unwrap();
@@ -126,7 +126,7 @@ fn clients_need_a_certificate_of_the_authority() {
     assert_eq!(arrived, b"hello");
 }
 
-/// The first second of 2030, and that of 2040.
+/// The Unix times at which 2030 and 2040 begin.
 const NOW: u64 = 1_893_456_000;
 const LATER: u64 = 2_208_988_800;
 

@@ -1,4 +1,5 @@
-//! Verifies the certificate of the other side. `rustls` does that, except for two kinds that etcd accepts too:
+//! Verifies the certificate of the other side. `rustls` does that, except for two kinds of certificate that it rejects
+//! and etcd accepts:
 //! - A certificate that is itself among the trusted ones, such as a self-signed one. There is no chain to check.
 //! - A client's certificate of version 1 that a trusted authority has signed directly. It has no extensions, so its
 //!   signature and its dates are all there is to check.
@@ -30,7 +31,7 @@ pub(super) struct Verifier<V: ?Sized> {
     pub trusted: Vec<Certificate>,
 }
 
-/// Why a certificate is refused, in words. `rustls` shows such errors by their `Debug`.
+/// Why a certificate is refused, in words. `rustls` formats such errors with `Debug`.
 struct CertificateRefusal(String);
 
 impl fmt::Debug for CertificateRefusal {
@@ -74,7 +75,7 @@ impl<V: ?Sized> Verifier<V> {
 
     fn verify_version_1(&self, certificate: &Certificate) -> Result<(), Error> {
         let algorithms = provider().signature_verification_algorithms.all;
-        // Constraints on names are checked only by `rustls`.
+        // Only `rustls` can check name constraints, so an issuer that has them is not accepted here.
         let may_sign = |issuer: &&Certificate| {
             (issuer.is_ca || (issuer.is_version_1 && issuer.is_self_issued())) && !issuer.has_name_constraints
         };

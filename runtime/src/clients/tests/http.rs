@@ -4,7 +4,7 @@ use super::*;
 use crate::{VERSION, notes::NoteLog};
 use iosdb_core::{Note, message::ReadMode};
 
-/// The connection limit in these tests. It is low enough for a process's limit of open files.
+/// The connection limit in these tests. It is low enough to stay within the limit of open files.
 const CONNECTIONS: usize = 96;
 
 #[test]

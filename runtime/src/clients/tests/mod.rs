@@ -1,4 +1,4 @@
-//! Tests of the client side over loopback. The test plays the event loop, with simulated time.
+//! Tests of the client side over loopback. Each test acts as the event loop, with simulated time.
 
 mod http;
 mod native;

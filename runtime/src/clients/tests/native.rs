@@ -58,7 +58,7 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
     let mut fixture = Fixture::new(100);
     let mut socket = fixture.connect();
     let connection = fixture.identify(&mut socket);
-    // More than the system's buffers hold, and above the backpressure limit.
+    // This response is larger than the socket buffers and than the backpressure limit.
     let large = 7 << 20;
     fixture.reply(connection, large);
     fixture.turn();
@@ -109,7 +109,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
     assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
     assert!(fixture.inputs.is_empty(), "the node hears nothing of it: {:?}", fixture.inputs);
 
-    // Requests for the member's status are answered in any case.
+    // Requests for the member's status are answered even on a surplus connection.
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
     fixture.turn_until(|fixture| !fixture.inputs.is_empty());
     drop(first);
@@ -194,7 +194,7 @@ fn unidentified_connections_take_no_memory_from_clients() {
     fixture.turn();
     assert!(!is_closed(&mut known));
 
-    // At the limit for all clients, the connection that holds most is closed.
+    // When the memory budget for all clients is exceeded, the connection that holds the most memory is closed.
     let mut others: Vec<TcpStream> = (0..3).map(|_| fixture.connect()).collect();
     let names: Vec<ConnectionId> = others.iter_mut().map(|other| fixture.identify(other)).collect();
     names.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(name, length)| fixture.reply(*name, length));
@@ -204,13 +204,13 @@ fn unidentified_connections_take_no_memory_from_clients() {
 }
 
 #[test]
-fn one_iteration_reads_a_limited_share() {
+fn one_iteration_reads_a_limited_number_of_bytes() {
     let mut fixture = Fixture::new(100);
     let mut sockets: Vec<TcpStream> = (0..64).map(|_| fixture.connect()).collect();
     for socket in &mut sockets {
         fixture.identify(socket);
     }
-    // Small enough that the system buffers each request completely until it is read.
+    // Each request is small enough to fit completely into the socket buffers.
     let request =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 32 << 10]) }));
     for socket in &mut sockets {

@@ -11,7 +11,8 @@ const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const RANGE: &str = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
 
 impl Fixture {
-    /// A connection that has sent `request` in pieces of this length, with the first bytes of the response.
+    /// Connects and sends `request` in pieces of `piece` bytes. Returns the connection and the first bytes of the
+    /// response.
     fn exchange(&mut self, request: &[u8], piece: usize) -> (TcpStream, [u8; 9]) {
         let (mut socket, mut response) = (self.connect(), [0; 9]);
         for piece in request.chunks(piece) {
@@ -168,7 +169,7 @@ fn metrics_address_has_a_small_share_of_the_connections() {
 }
 
 #[test]
-fn metrics_address_loses_its_memory_first() {
+fn metrics_connections_are_closed_first_when_memory_is_short() {
     let mut fixture = Fixture::with(ClientLimits { memory: 20_000, ..ClientLimits::default() });
     let mut client = fixture.connect();
     write!(client, "PUT /keys/a HTTP/1.0\r\nContent-Length: 99999\r\n\r\n{:15000}", "").unwrap();

@@ -91,7 +91,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         files[0].perform(&create);
         let mut expected = content(&root);
         let (mut slots, mut records) = (8192, 65536);
-        // Some writes end at a block boundary, some span several, and one is longer than a single system call writes.
+        // Some writes end at a block boundary, some span several, and one needs more than a single system call.
         for (round, length) in [100, 3996, 4096, 1, 9000, 3287, 5 << 18, 17, 4000, 200].into_iter().enumerate() {
             let bytes = Bytes::from(vec![round as u8 + 1; length]);
             let half = length / 2;
@@ -104,7 +104,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
             (slots, records) = (slots + 128, records + length as u64);
             assert!(content(&root) == expected, "{name}, round {round}");
         }
-        // No cached state of a file is applied to the next file of the same name.
+        // A new file must not inherit cached state from an earlier file of the same name.
         files[1].perform(&create);
         let writes = vec![(records, Bytes::from_static(b"new"))];
         assert_eq!(files[0].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
@@ -113,7 +113,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
 }
 
 #[test]
-fn a_file_is_opened_as_its_mode_says() {
+fn open_flags_match_the_persistence_mode() {
     use rustix::fs::{OFlags, fcntl_getfl};
     for (name, persistence) in Persistence::ALL {
         let (root, _) = fixture();
@@ -249,7 +249,7 @@ fn failures_are_results_and_removing_twice_succeeds() {
 }
 
 #[test]
-fn a_slow_disk_gets_a_file_of_zeros_over_old_content() {
+fn old_content_is_zeroed_even_on_a_slow_disk() {
     let (root, files) = fixture();
     let path = path_of(&root, SEGMENT);
     fs::write(&path, vec![7; 3 << 20]).unwrap();

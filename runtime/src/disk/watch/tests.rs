@@ -69,7 +69,7 @@ fn deleted_and_replaced_files_are_noticed() {
         fs::rename(&path, &aside).unwrap();
         assert_eq!(fixture.finds().unwrap(), format!("log/{name}.seg was deleted"));
         fs::copy(&aside, &path).unwrap();
-        // A copy can replace a file that is not open for writing.
+        // Replacing a file with a copy is noticed only if the file is open for writing.
         let expected = (name == "00000002").then(|| format!("log/{name}.seg was replaced by another file"));
         assert_eq!(fixture.finds(), expected);
         fs::rename(&aside, &path).unwrap();
@@ -78,7 +78,7 @@ fn deleted_and_replaced_files_are_noticed() {
 }
 
 #[test]
-fn files_removed_or_reused_by_the_journal_are_not_missed() {
+fn files_removed_or_reused_by_the_journal_are_not_reported_as_missing() {
     let fixture = fixture();
     fixture.perform(DiskAction::Reuse { file: FileId::Segment(3), old: FIRST, head: Bytes::new() });
     assert_eq!(fixture.finds(), None);

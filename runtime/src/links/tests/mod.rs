@@ -197,7 +197,7 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
         };
         side.inputs.iter().filter_map(from_leader).collect::<Vec<_>>()
     };
-    // More than the system's buffers hold, so it is sent in parts.
+    // These messages exceed the socket buffers, so they are sent in parts.
     ask(&mut leader, 0..200_000);
     run(&mut [&mut leader, &mut staying, &mut gone], &mut now, |sides| {
         sides[1..].iter().all(|side| side.inputs.len() > 200_000)
@@ -205,7 +205,7 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
     let all: Vec<u64> = (0..200_000).collect();
     assert!(received(&staying) == all && received(&gone) == all);
 
-    // A link that breaks meanwhile does not affect the other.
+    // A link that breaks meanwhile does not affect the other link.
     drop(gone);
     ask(&mut leader, 200_000..200_100);
     ask(&mut leader, 200_100..200_200);
@@ -279,7 +279,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     }
     let mut silent = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     (0..5).for_each(|_| low.turn(now));
-    now = low.peers.deadline().expect("it has little time");
+    now = low.peers.deadline().expect("a silent connection has a handshake deadline");
     run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut silent));
     assert_eq!((low.links(1, true), low.links(1, false)), (1, 0));
     assert!(low.inputs.iter().all(|input| !matches!(input, Input::Peer { from, .. } if *from != NodeId(1))));
@@ -304,7 +304,7 @@ fn links_to_non_members_are_limited() {
 }
 
 #[test]
-fn unidentified_peer_gets_no_echo() {
+fn unidentified_peer_gets_no_ack() {
     let (mut low, _) = pair();
     let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     let piece = Piece::<()> { frame: None, range: 0..0, is_last: false, wants_ack: true, has_backlog: false };

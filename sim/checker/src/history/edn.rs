@@ -1,8 +1,8 @@
-//! A parser for EDN, the data notation of Clojure, as far as histories use it: nil, booleans, numbers, strings,
+//! A parser for EDN, the data notation of Clojure, limited to what histories use: nil, booleans, numbers, strings,
 //! keywords, symbols, vectors, lists, sets, maps, tags (ignored), comments and discarded forms.
 //!
-//! The input is untrusted: the parser never panics, and its nesting depth is limited. It never allocates by a length
-//! given in the text, because EDN has no such lengths.
+//! The input is untrusted: the parser never panics, and its nesting depth is limited. EDN has no length fields, so the
+//! input cannot request a large allocation.
 
 use super::text::HistoryError;
 

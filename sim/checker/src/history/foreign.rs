@@ -9,7 +9,7 @@
 //! reason. The exception is `:fail :cas` in a log, which means that the condition was false. The value in the request
 //! of a read is ignored.
 //!
-//! The initial keys depend on the model: a register contains nil, a lock is free, keys with appends contain an empty
+//! The initial state depends on the model: a register contains nil, a lock is free, keys with appends contain an empty
 //! value, and every other store is empty.
 
 use super::{

@@ -35,8 +35,8 @@ process 2                      |--get: \"3\"--|
     );
 }
 
-/// In maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a log it means
-/// that the condition was false.
+/// In EDN maps, `:fail` means that an operation did not happen, for example a cas that was never tried. In a log it
+/// means that the condition was false.
 #[test]
 fn failed_cas_means_false_condition_only_in_logs() {
     let events = [
@@ -54,7 +54,7 @@ fn failed_cas_means_false_condition_only_in_logs() {
     let log = write(|process, kind, f, value| format!("INFO  jepsen.util - {process}\t:{kind}\t:{f}\t{value}\n"));
     let checked = [&maps, &log].map(|text| check(&read(text, None, None).unwrap().0).is_ok());
     assert_eq!(checked, [true, false]);
-    // As maps, the cas must not have taken effect either.
+    // In EDN maps, a failed cas must not have taken effect.
     let happened = maps.replace(":ok :f :read :value 3", ":ok :f :read :value 4");
     assert!(!check(&read(&happened, None, None).unwrap().0).is_ok());
 }

@@ -25,7 +25,7 @@ impl LeftOut {
         self.revisions.partition_point(|(other, _)| *other <= revision)
     }
 
-    /// Changes an outcome to what it would be without these changes.
+    /// Rewrites an outcome to what it would have been without the left-out changes.
     pub fn remove_from(&self, outcome: &mut Outcome) {
         let Outcome::Done { revision: Some(revision), answers } = outcome else { return };
         let renumber = |revision: &mut u64| *revision -= self.up_to(*revision) as u64;

@@ -1,5 +1,5 @@
-//! Histories: the requests of clients, their answers, and the order of events. Linearizability is decided from this
-//! alone.
+//! Histories: the requests of clients, their answers, and the order of events. Linearizability is decided from the
+//! history alone.
 //!
 //! A history is a list of operations, each with the positions of its two events (begin and end) in one common order of
 //! events. An operation precedes another if it ended before the other began; otherwise the two are concurrent. An
@@ -40,7 +40,7 @@ pub enum Verb {
     },
     /// The number of keys.
     Count,
-    /// Keys with a prefix that are not below `from`, in order; with their values unless `keys_only` is set.
+    /// One page of keys under `prefix`, starting at `from`, in order. Includes values unless `keys_only` is set.
     List {
         prefix: Data,
         limit: u32,
@@ -75,7 +75,7 @@ impl Verb {
         Verb::List { prefix: prefix.into(), limit, from: Data::default(), keys_only: false }
     }
 
-    /// Whether it may modify the store.
+    /// Whether the verb can modify the store.
     pub fn writes(&self) -> bool {
         matches!(self, Verb::Put { .. } | Verb::Append { .. } | Verb::Delete { .. } | Verb::Cas { .. })
     }
@@ -172,17 +172,18 @@ pub enum Outcome {
     },
     /// The operation never takes effect.
     NotDone,
-    /// It may have taken effect, may still do so, or may never do so.
+    /// The operation might have taken effect, might do so later, or might never do so.
     Unknown,
 }
 
 /// An operation: verbs that take effect atomically and in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// The client that sent it. Operations of one client are not implicitly ordered: it may have several pending.
+    /// The client that sent it. Operations of one client are not implicitly ordered: a client can have several pending
+    /// at once.
     pub process: u64,
     pub request: Vec<Verb>,
-    /// Whether the answer may come from any earlier state. The state must have existed.
+    /// Whether the answer is allowed to come from an earlier state. That state must really have existed.
     pub stale: bool,
     pub began: Moment,
     /// `None` if the operation never ended, as far as is known.
@@ -200,17 +201,17 @@ pub struct Moment {
 }
 
 impl Operation {
-    /// Whether it cannot change anything.
+    /// Whether the operation only reads.
     pub fn is_read(&self) -> bool {
         !self.request.iter().any(Verb::writes)
     }
 
-    /// The event after which it takes effect.
+    /// The event before which the operation cannot take effect.
     pub fn earliest(&self) -> u64 {
         if self.stale { 0 } else { self.began.event }
     }
 
-    /// The event by which it must have taken effect, if it did.
+    /// The event by which the operation must have taken effect; `u64::MAX` unless it is done.
     pub fn deadline(&self) -> u64 {
         match (&self.outcome, self.ended) {
             (Outcome::Done { .. }, Some(ended)) => ended.event,
@@ -310,7 +311,8 @@ impl History {
                 events.push((ended.time, 1, position, None));
             }
         }
-        // Both lists below are ordered by the position of an operation's beginning among the unsorted events.
+        // An operation is identified by the position of its beginning in `events`. That position breaks ties in
+        // `order`, and is the index into `ids`.
         let mut order: Vec<usize> = (0..events.len()).collect();
         order.sort_by_key(|&at| (events[at].0, events[at].1, events[at].2));
         let mut ids = vec![None; events.len()];

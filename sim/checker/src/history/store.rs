@@ -1,7 +1,7 @@
 //! Decodes and encodes requests and replies of the real store.
 //!
-//! This is the only code of the checker that uses the store, and it only uses its encoding. The meaning of requests is
-//! defined independently in [`crate::linearize::model`].
+//! No other code of the checker uses the store, and this module uses only the store's encoding. The meaning of requests
+//! is defined independently in [`crate::linearize::model`].
 //!
 //! An empty store is at revision 1. Histories count changes, so their revisions are lower by one: see [`changes`].
 

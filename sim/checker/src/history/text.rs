@@ -10,7 +10,7 @@
 //! the beginning come first: `{"event":"initial","key":"k","value":"v"}`.
 //!
 //! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds of
-//! any clock and only informative: the order of the lines counts.
+//! any clock and only informative: the order of the lines is the order of events.
 
 use super::{Answer, Data, History, Moment, Operation, Outcome, Verb};
 use bytes::Bytes;

@@ -21,8 +21,8 @@ pub enum Method {
 /// The reason why no order was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OrderError {
-    /// No order exists. Either these operations contradict each other, or no order can continue past the end of the
-    /// last one.
+    /// No order exists. Either the listed operations contradict each other, or every order gets stuck at the end of the
+    /// last listed operation.
     Illegal(Vec<usize>, Layer),
     /// The check was inconclusive.
     Undecided(String),
@@ -72,8 +72,8 @@ fn order_part(
 }
 
 /// Merges the orders of the parts. Each operation takes effect as soon as it has begun and its predecessors in its part
-/// have taken effect. That moment is before the operation's end, because a part's order never puts an operation after
-/// one that began after its end.
+/// have taken effect. That moment is before the operation's end, because a part's order never puts A after B if A ended
+/// before B began.
 fn join(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);

@@ -1,14 +1,14 @@
 //! Divides a history into independent parts and interns the keys and values of each.
 //!
 //! Linearizability is local (Herlihy and Wing 1990): a history is linearizable if and only if the operations of each
-//! object are. Each key is an object of its own, unless an operation touches several keys: these are joined into one
-//! object. A count touches all keys, and a list touches those with its prefix.
+//! object are. Each key is an object of its own, unless an operation touches several keys. Then those keys are joined
+//! into one object. A count touches all keys, and a list touches those with its prefix.
 
 use super::values::{Interner, Values};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// The space for values in one reply of the Ios store, in bytes. A history whose replies may need more is left
+/// The space for values in one reply of the Ios store, in bytes. A history whose replies might need more is left
 /// undecided.
 const REPLY_BYTES_MAX: usize = 2 << 20;
 /// Stands for a missing key.
@@ -52,13 +52,13 @@ pub enum Part<'h> {
 pub struct Op {
     /// Its number in the history.
     pub id: usize,
-    /// The event after which it takes effect.
+    /// The event before which the operation cannot take effect.
     pub earliest: u64,
-    /// The event by which it takes effect; `u64::MAX` if it need not take effect.
+    /// The event by which the operation must take effect; `u64::MAX` if it need not take effect.
     pub deadline: u64,
     /// The range of its verbs in `parts`.
     pub parts: (u32, u32),
-    /// Whether it may modify the store.
+    /// Whether the operation can modify the store.
     pub writes: bool,
     /// Operations of the same class differ only in their times.
     pub class: u32,
@@ -125,7 +125,8 @@ struct Keys<'h> {
     position: Vec<u32>,
     prefixes: Vec<&'h Data>,
     has_count: bool,
-    /// The size of the longest value written and of the longest key, and the maximum number of verbs in an operation.
+    /// The size in bytes of the longest value written and of the longest key, and the maximum number of verbs in an
+    /// operation.
     longest: (usize, usize),
     verbs: usize,
 }
@@ -297,7 +298,7 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
     Component { ops, parts: compiler.parts, values: compiler.values, initial, is_register }
 }
 
-/// Collects the values that an operation observed or may observe. Returns whether it appends.
+/// Collects the values that an operation observed or might observe. Returns whether the operation appends.
 fn observe<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut Values<'h>) -> bool {
     let mut appends = false;
     for (at, verb) in operation.request.iter().enumerate() {

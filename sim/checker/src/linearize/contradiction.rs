@@ -1,10 +1,10 @@
 //! Reduces a history that is not linearizable to a few operations that contradict each other.
 //!
 //! Every step only removes constraints. An operation that changed nothing is left out. An operation that changed
-//! something gets an unknown outcome, so it may have taken effect at any time after its beginning. If the weaker
-//! history is not linearizable, neither was the original. An unknown write that makes no difference to the remaining
-//! operations is left out too ([`super::unseen`]). The remaining contradiction therefore holds for the whole history,
-//! whatever the other operations do. The naive layer, which shares no code with the search, confirms it.
+//! something gets an unknown outcome, so it might have taken effect at any time after its beginning. If the weaker
+//! history is not linearizable, neither is the original. A write with an unknown outcome is left out too if it makes no
+//! difference to the remaining operations ([`super::unseen`]). The remaining contradiction therefore holds for the
+//! whole history, whatever the other operations do. The naive layer, which shares no code with the search, confirms it.
 //!
 //! The result depends on the order in which operations are removed. Several orders are tried, and the smallest result
 //! is used.
@@ -24,7 +24,7 @@ const WORK_MAX: usize = 1_000_000;
 /// The maximum number of states for the naive layer.
 const STATES_MAX: usize = 20_000;
 
-/// Finds a small set of operations that contradict each other. `blamed` is the point where the search failed.
+/// Finds a small set of operations that contradict each other. `blamed` are the operations at which the search failed.
 pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     let deadline = blamed.iter().map(|id| history.operations()[*id].deadline()).max().unwrap_or(u64::MAX);
     let mut early = Reduction::new(history);
@@ -60,9 +60,9 @@ enum RemovalOrder {
 pub(super) enum Inclusion {
     /// The complete operation.
     Whole,
-    /// It may have taken effect at any time after its beginning.
+    /// The operation is kept, but with an unknown outcome.
     Unknown,
-    /// It is left out.
+    /// The operation is left out.
     Out,
 }
 

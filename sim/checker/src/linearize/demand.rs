@@ -11,20 +11,20 @@ const REACH_MAX: u32 = 64;
 
 /// Per-value counts over all operations that have not taken effect yet, whether or not they have begun.
 pub struct Demand {
-    /// For each value: the operations that must observe it and are certain to take effect.
+    /// For each value: the operations with a known outcome that must observe it.
     pub hard: Vec<u32>,
     /// For each value: all operations that must observe it to have an effect.
     pub soft: Vec<u32>,
     /// For each value: the operations that can write it, or can write a value from which appends produce it.
     pub supply: Vec<u32>,
-    /// For each value: the latest begin event of an operation that must observe it and is certain to take effect.
+    /// For each value: the latest begin event among the operations with a known outcome that must observe it.
     pub latest: Vec<u64>,
     /// For each key: operations that can produce any value.
     wildcards: Vec<u32>,
     /// For each operation: the offsets in `values` of its observed values, its written values, and its wildcard keys.
     ranges: Vec<[u32; 3]>,
     values: Vec<u32>,
-    /// (value, deadline, operation) for each operation that must observe a value and is certain to take effect, sorted.
+    /// (value, deadline, operation) for each operation with a known outcome that must observe a value, sorted.
     lists: Vec<(u32, u64, u32)>,
     is_register: bool,
     appends: bool,
@@ -113,7 +113,7 @@ impl Demand {
         }
     }
 
-    /// Only with appends: whether many values can be produced from this one.
+    /// Whether appends can turn this value into so many others that it counts as a source of all values.
     fn is_wildcard(&self, value: u32, values: &Values<'_>) -> bool {
         let (_, from, to) = values.reach(value);
         to - from > REACH_MAX || value == Values::missing(values.reach(value).0)
@@ -126,7 +126,7 @@ impl Demand {
                 self.appends && self.is_wildcard(*value, values)
             }
             Action::Remove => self.appends,
-            // A value written by the same operation may be appended to.
+            // The append might extend a value that the same operation has written.
             Action::Append(_) => !self.is_register,
             _ => false,
         };
@@ -151,8 +151,8 @@ impl Demand {
         (end..next).for_each(|position| step(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
-    /// Records that an operation with a known outcome may have taken effect silently, so it no longer needs to observe
-    /// a value. Passing `excused` as false undoes this.
+    /// Records that an operation with a known outcome might have taken effect silently (see the module `search`), so it
+    /// no longer needs to observe a value. Passing `excused` as false undoes this.
     pub fn excuse(&mut self, op: usize, excused: bool) {
         let [begin, middle, _] = self.ranges[op];
         for position in begin..middle {

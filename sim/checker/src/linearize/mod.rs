@@ -6,13 +6,13 @@
 //!
 //! | layer | requires | cost |
 //! | --- | --- | --- |
-//! | [`witness`] | the order in which the cluster reports to have executed requests | one pass |
+//! | [`witness`] | the order of execution, as reported by the cluster | one pass |
 //! | [`revision`] | a revision in every answer | one pass, plus a search over writes with unknown outcomes |
 //! | zones | a single key that is only read and written, with unique values | one sort |
 //! | search | nothing | exponential in the worst case, with limits on steps and memory |
 //! | [`naive`] | nothing | exponential; for about twenty operations, and as a reference for the others |
 //!
-//! Zones and search process one part of a history at a time, with as few keys as its operations permit ([`blackbox`]).
+//! Zones and search process one part of a history at a time, and each part has as few keys as possible ([`blackbox`]).
 //!
 //! No layer is trusted when it accepts a history: [`certify`] replays its order against the model, the outcomes and
 //! real time. A rejection names a few operations that contradict each other; contradictions found by zones and search
@@ -20,11 +20,11 @@
 //! budget.
 //!
 //! An operation that is *done* took effect between its beginning and its end. A write with an *unknown* outcome takes
-//! effect at any time after its beginning, or never; an unknown read is ignored. An operation that is *not done* never
-//! takes effect, so any trace of it is an error.
+//! effect at any time after its beginning, or never; a read with an unknown outcome is ignored. An operation that is
+//! *not done* never takes effect, so any visible effect of it is an error.
 //!
-//! A *stale* read may have taken effect at any time before its end. Its answer must come from a state that existed at
-//! some time, not from one that never existed or only came later.
+//! A *stale* read is allowed to take effect at any time before its end, even before its beginning. So its answer must
+//! come from a state that existed before the read ended.
 
 pub mod blackbox;
 mod component;
@@ -163,7 +163,7 @@ pub fn decide(history: &History) -> Verdict {
             let layer = if searched { Layer::Search } else { Layer::Zones };
             match certify(history, &order) {
                 Ok(()) => Verdict::Ok { layer, order },
-                // This layer ignores revisions, so it may be wrong if the history has any.
+                // This layer ignores revisions, so its order might be wrong if the history has revisions.
                 Err(_) if has_revisions(history) => Verdict::Unknown { why: undecided },
                 Err(illegal) => {
                     panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history))
@@ -205,8 +205,8 @@ fn certified(history: &History, layer: Layer, order: Vec<usize>) -> Verdict {
     }
 }
 
-/// Whether `order` is a linearization: it contains every operation that is done and none that is not done, the model
-/// gives the recorded answers, and no operation ended before one that precedes it in the order had begun.
+/// Whether `order` is a linearization: it contains every *done* operation and no *not done* operation, the model gives
+/// the recorded answers, and A comes before B whenever A ended before B began.
 pub fn certify(history: &History, order: &[usize]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut replay = Replay::new(history);

@@ -6,7 +6,7 @@ use crate::history::{Answer, Data, Metadata, Verb};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// The space for keys and values in one reply. Each pair needs its length plus [`PAIR_OVERHEAD`].
+/// The space in bytes for keys and values in one reply. Each pair needs its length plus [`PAIR_OVERHEAD`].
 pub const REPLY_BYTES_MAX: usize = 2 << 20;
 pub const PAIR_OVERHEAD: usize = 40;
 

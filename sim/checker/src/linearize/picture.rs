@@ -9,7 +9,7 @@
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// Maximum length of a label.
+/// Maximum length of a label, in characters.
 const LABEL_MAX: usize = 36;
 
 /// Draws operations, given by their numbers.

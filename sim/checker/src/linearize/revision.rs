@@ -2,9 +2,10 @@
 //!
 //! A request that changed something has its own revision. Operations that changed nothing saw the state at their
 //! revision; they commute, so between two changes they are ordered by their beginning. What remains are *gaps*:
-//! revisions that no answer claims to have created. Each gap must be filled by a write with an unknown outcome. If an
-//! answer names a gap as the latest write of a key, the filler must write that key, and must write the observed value
-//! if one is known. The remaining possibilities are searched depth first, with a budget.
+//! revisions that no answer claims to have created. Each gap must be filled by a write with an unknown outcome. That
+//! write is the gap's *filler*. If an answer names a gap as the latest write of a key, the filler must write that key,
+//! and must write the observed value if one is known. The remaining possibilities are searched depth first, with a
+//! budget.
 //!
 //! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
 
@@ -12,9 +13,9 @@ use super::{AFTER_ITS_END, Illegal, Layer, Mismatch, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
-/// The budget for trying unknown writes: this many executed operations per operation in the history.
+/// The budget for trying fillers: this many replay steps per operation in the history.
 const STEPS_PER_OPERATION: u64 = 64;
-/// The minimum budget in executed operations, for short histories.
+/// The minimum budget in replay steps, for short histories.
 const STEPS_MIN: u64 = 100_000;
 
 /// The reason why no order was found.
@@ -41,7 +42,7 @@ enum Step {
     Gap(u64),
 }
 
-/// Sorts all operations that are done by revision: first the one that created it, then those that read it.
+/// Sorts all *done* operations by revision. For each revision, its writer comes first, then its readers.
 fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     let operations = history.operations();
     let mut writers: BTreeMap<u64, usize> = BTreeMap::new();
@@ -86,12 +87,12 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
     Ok(steps)
 }
 
-/// Whether an operation may have created a revision that no answer claims.
+/// Whether an operation might have created a revision that no answer claims.
 fn may_fill(operation: &Operation) -> bool {
     operation.outcome == Outcome::Unknown && !operation.is_read()
 }
 
-/// Checks the order of known operations against real time.
+/// Checks the order of the operations with a known outcome against real time.
 fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     let operations = history.operations();
     let mut latest: Option<usize> = None;
@@ -108,13 +109,13 @@ fn check_real_time(history: &History, steps: &[Step]) -> Result<(), Illegal> {
     Ok(())
 }
 
-/// What answers reveal about a gap: the keys that it wrote, each with its value if that is known.
+/// What answers reveal about a gap: the keys written at that revision, each with its value if that is known.
 type Evidence<'a> = Vec<(&'a Data, Option<&'a Data>)>;
 
 struct Search<'a> {
     replay: Replay<'a>,
     steps: Vec<Step>,
-    /// For each gap: operations that may fill it, most likely first.
+    /// For each gap: operations that could fill it, most likely first.
     fillers: BTreeMap<u64, Vec<usize>>,
     used: Vec<bool>,
     order: Vec<usize>,
@@ -315,7 +316,7 @@ fn collect<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, 
     }
 }
 
-/// Whether an operation may write this key, and this value if one is given.
+/// Whether an operation could write this key, and this value if one is given.
 fn writes(operation: &Operation, key: &Data, value: Option<&Data>) -> bool {
     operation.request.iter().any(|verb| match verb {
         Verb::Put { key: written, value: new } | Verb::Cas { key: written, value: new, .. } => {

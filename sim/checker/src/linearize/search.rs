@@ -1,20 +1,20 @@
 //! The general search: just-in-time linearization (Lowe 2017), depth first.
 //!
 //! Events are processed in order. A choice is only needed when an operation ends that has not taken effect yet: pending
-//! operations then take effect one by one, until the ending operation is among them. Visited search states are stored
-//! as (event, state of the keys, pending operations in effect). The following rules reduce the number of choices; each
-//! is justified where it is applied:
+//! operations then take effect one by one, until the ending operation has taken effect too. Visited search states are
+//! stored as (event, state of the keys, pending operations in effect). The following rules reduce the number of
+//! choices; each is justified where it is applied:
 //!
 //! - *Observers are eager.* A pending operation that fits the current state without changing it takes effect at once.
-//! - *Absorbed writes are decided late.* A blind write that was pending when its key was overwritten may have taken
-//!   effect just before, observed by nobody. It is marked as *silent* and may end as such, without a choice at that
-//!   time.
+//! - *Absorbed writes are decided late.* A blind write (one that observes nothing) that was pending when its key was
+//!   overwritten might have taken effect just before, unobserved. The overwrite *absorbs* it. The blind write is marked
+//!   as *silent*, and whether it took effect at that moment is decided only when it ends.
 //! - *Symmetry.* Of equal pending operations, the one with the earliest deadline takes effect first.
-//! - *Dominance.* A search state is a dead end if an equal or better state was found to be one: a state with the same
-//!   certain operations in effect, with fewer unknown operations used up, and with more operations that may end
-//!   silently.
-//! - *Producers.* A value must not be replaced while some operation still has to observe it and none can write it
-//!   again. A value that nobody needs is not written early. If the ending operation waits for a value, a pending
+//! - *Dominance.* A search state is a dead end if an equal or better state was a dead end. A better state has the same
+//!   known-outcome operations in effect, has used fewer unknown-outcome operations, and has more operations that may
+//!   end silently.
+//! - *Producers.* A value must not be replaced while some operation still has to observe it and no operation can write
+//!   it again. A value that nobody needs is not written early. If the ending operation waits for a value, a pending
 //!   operation must write it.
 
 use super::{
@@ -57,7 +57,7 @@ struct ChoicePoint {
     event: usize,
     state: u32,
     log: usize,
-    /// The range of its candidates, and the next one to try.
+    /// The range of this choice's entries in `candidates`, and the next one to try.
     first: usize,
     next: usize,
     end: usize,
@@ -82,7 +82,8 @@ pub struct Search<'c, 'h> {
     /// Whether there is a single key with only reads, puts and swaps. A put then removes every trace of earlier
     /// operations.
     is_simple: bool,
-    /// Whether any operation observes that a value differs from another one, or counts keys whatever their values.
+    /// Whether any operation observes only that a key does not have some value, or counts keys regardless of their
+    /// values.
     observes_inequality: bool,
     /// Whether any writer has a precondition more complex than one particular value.
     has_complex_writers: bool,
@@ -198,7 +199,8 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Processes events until an operation ends that has not taken effect, or until the last event. Returns that event.
+    /// Processes events up to the end of an operation that has not taken effect, or until none is left. Returns the
+    /// position at which it stopped.
     fn walk(&mut self, mut event: usize, state: u32) -> usize {
         while let Some(&encoded) = self.events.get(event) {
             let op = (encoded & !END) as usize;
@@ -227,7 +229,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     /// Handles an operation that fits the current state without changing it. If it can never change anything, it takes
-    /// effect, which affects no other operation. If it could change a different state, it is marked as silent: it may
+    /// effect, which affects no other operation. If it would change some other state, it is marked as silent: it might
     /// have taken effect here, and that is decided when it ends.
     fn handle_no_op(&mut self, op: usize) {
         if !self.component.ops[op].writes {
@@ -258,7 +260,8 @@ impl<'c, 'h> Search<'c, 'h> {
         let may_retire = self.silent[word] & bit != 0;
         if may_retire {
             self.candidates.push((0, NONE));
-            // If no operation needs the written value, or the removal of the old value, this is the only choice.
+            // If no operation needs the written value, or the removal of the old value, ending silently is the only
+            // choice.
             let resets = self.component.ops[ending].resets != NONE && !self.observes_inequality;
             let is_needed = |value: &u32| match self.component.values.appends() {
                 true => !self.component.values.is_junk(*value),
@@ -417,7 +420,7 @@ impl<'c, 'h> Search<'c, 'h> {
         Some(next)
     }
 
-    /// Ends an operation that took effect silently at an earlier time.
+    /// Ends a silent operation, by deciding that it took effect when it was marked.
     fn retire(&mut self, op: usize, state: u32) -> Option<u32> {
         self.flip_taken(op);
         self.log.push(UndoEntry::Retire(op as u32));
@@ -525,7 +528,7 @@ fn pop(word: &mut u64) -> Option<usize> {
     (bit < 64).then_some(bit as usize)
 }
 
-/// Beginnings and ends in order; ends have the top bit set. At the same event, beginnings come before ends.
+/// Beginnings and ends in order; ends have the top bit set. At equal event numbers, beginnings come before ends.
 fn events(component: &Component<'_>) -> Vec<u32> {
     let mut begins: Vec<(u64, u32)> = (0..).zip(&component.ops).map(|(at, op)| (op.earliest, at)).collect();
     begins.sort_unstable();

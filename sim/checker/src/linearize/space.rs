@@ -8,7 +8,7 @@ use super::{
 };
 use std::collections::BTreeMap;
 
-/// The maximum size of the stored states, in values.
+/// The maximum total size of the stored states, as a number of `u32` values.
 const STATES_MAX: usize = 32 << 20;
 
 /// The known states, and the transitions between them.

@@ -150,7 +150,7 @@ pub(super) fn list(draw: &mut Random, key: Data) -> Verb {
     Verb::List { prefix, limit: 1 + draw.below(3) as u32, from, keys_only: draw.percent(30) }
 }
 
-/// Ways to falsify a history. Each corresponds to a bug that a cluster may have.
+/// Ways to falsify a history. Each corresponds to a bug that a cluster could have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mutation {
     /// A read returns an earlier state: a stale read.

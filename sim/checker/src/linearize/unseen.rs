@@ -1,20 +1,21 @@
 //! Finds writes with unknown outcomes that make no difference, so that they can be left out of a contradiction.
 //!
-//! Consider an order that explains a history with the fewest unknown writes. Each of these writes is then *used*:
-//! before the key is written again, some operation observes the written value, or observes that the key differs from
-//! some other value. Therefore a write can be left out in three cases: nobody uses its value; it begins after every
-//! possible user has ended; or enough equal writes began no later to cover all uses. Each use needs only one write, and
-//! a write that began earlier can replace a later one.
+//! An *unknown write* is a write with an unknown outcome. Among the orders that explain a history, consider one with
+//! the fewest unknown writes. Each of these writes is then *used*: before the key is written again, some operation
+//! observes the written value, or observes that the key differs from some other value. Therefore a write can be left
+//! out in three cases: nobody uses its value; it begins after every possible user has ended; or all uses can be covered
+//! by equal writes that began no later than it. Each use needs only one write, and a write that began earlier can
+//! replace a later one.
 //!
 //! This covers keys that are read, written and swapped, with one verb in each operation. For keys with appends, it
 //! leaves out each append whose bytes occur in no observed value, and each put whose value is not a prefix of any
-//! observed value. Other keys are not changed, unless nobody observes them at all.
+//! observed value. Writes to other keys are kept, unless nobody observes those keys at all.
 
 use super::contradiction::Inclusion;
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Values longer than this many bytes are not searched for appended parts.
+/// Values longer than this many bytes are not searched for the bytes of appends.
 const SEARCHED_BYTES_MAX: usize = 1 << 12;
 
 /// The observation and the effect of an operation on one key.
@@ -34,7 +35,7 @@ struct Access<'h> {
 #[derive(Default)]
 struct Key<'h> {
     accesses: Vec<Access<'h>>,
-    /// Whether there are operations that are not analysed here.
+    /// Whether the key has operations of a kind that this module does not analyse.
     other: bool,
 }
 
@@ -116,8 +117,8 @@ impl<'h> Key<'h> {
         self.accesses.len() < before
     }
 
-    /// For each value: the last event at which it may be used, either directly or by an unknown swap that turns it into
-    /// another used value.
+    /// For each value: the last event at which it could be used, either directly or by a swap with an unknown outcome
+    /// that turns it into another used value.
     fn until(&self, denied_until: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut until: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {
@@ -142,7 +143,7 @@ impl<'h> Key<'h> {
         }
     }
 
-    /// Only with appends: leaves out writes that are part of no observed value. Returns whether there were any.
+    /// Only with appends: leaves out writes whose bytes occur in no observed value. Returns whether there were any.
     fn leave_out_appends(&mut self, state: &mut [Inclusion]) -> bool {
         if self.accesses.iter().any(|access| access.observes.is_some() && access.writes.is_some() || access.denies) {
             return false;

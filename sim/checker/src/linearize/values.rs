@@ -1,8 +1,8 @@
 //! Represents values as numbers, so that values which no operation can distinguish share one number.
 //!
 //! The values that a key can be observed to hold are known beforehand: the results of reads, and the expected values of
-//! cas. Any other value that no append can turn into one of these is *junk*. With appends, a value is a range in the
-//! sorted list of observed values: all those that begin with it.
+//! cas. Any other value is *junk*, unless appends can turn it into one of these. With appends, a value is represented
+//! by a range in the sorted list of observed values: all those that have it as a prefix.
 
 use super::space::mix;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub struct Interner<'a> {
 }
 
 impl<'a> Interner<'a> {
-    /// The number of these bytes within `space`; assigns one if needed.
+    /// The number assigned to this byte string within `space`. Assigns a new one if needed.
     pub fn intern(&mut self, space: u32, bytes: &'a [u8]) -> u32 {
         if self.table.len() <= self.entries.len() * 2 {
             self.grow();
@@ -28,7 +28,7 @@ impl<'a> Interner<'a> {
         self.table[at]
     }
 
-    /// The number of these bytes, if they have one.
+    /// The number assigned to this byte string, if any.
     pub fn find(&self, space: u32, bytes: &[u8]) -> Option<u32> {
         if self.table.is_empty() {
             return None;
@@ -182,7 +182,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// The number of a value.
+    /// The number that represents a value.
     pub fn number(&mut self, key: u32, value: &'a [u8]) -> u32 {
         if self.appends {
             return self.node(key, 0, self.sorted[key as usize].len(), 0, value);

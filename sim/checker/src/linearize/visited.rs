@@ -25,7 +25,8 @@ impl Visited {
     }
 
     /// Whether an equal or better state was visited; if not, stores this one. `sets` contains the operations in effect,
-    /// those that may end silently, and those with a known outcome. `hash` covers the known operations in effect.
+    /// those that may end silently, and those with a known outcome. `hash` covers the known-outcome operations in
+    /// effect.
     pub fn check_and_insert(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
         let position = (event as u64) << 32 | u64::from(state);
@@ -45,8 +46,9 @@ impl Visited {
         false
     }
 
-    /// Whether the stored state dominates the new one: it has the same known operations in effect, has used only
-    /// unknown operations that the new state has used too, and lets at least the same operations end silently.
+    /// Whether the stored state dominates the new one: it has the same known-outcome operations in effect, has used
+    /// only unknown-outcome operations that the new state has used too, and lets at least the same operations end
+    /// silently.
     fn dominates(&self, at: u32, position: u64, taken: &[u64], silent: &[u64], known: &[u64]) -> bool {
         let size = 1 + 2 * self.width;
         let words = &self.words[at as usize * size..][..size];

@@ -1,4 +1,4 @@
-//! Inserts reads that are not in the log into the order in which the cluster executed its logged requests.
+//! Takes the order in which the cluster executed its log, and inserts the reads that bypassed the log.
 //!
 //! A read names the revision that it saw, so it belongs after the request that created this revision and before the
 //! next change. Operations that changed nothing at the same revision only have to respect real time, so they are

@@ -1,10 +1,11 @@
 //! A polynomial check for a single key with unique values, after Gibbons and Korach, *Testing shared memories* (1997).
 //!
-//! A write and the reads of its value form a cluster, because no other write can come between them. The cluster's
-//! *zone* is the interval between the earliest end and the latest beginning of its operations. If the end comes first,
-//! this is a *forward* zone, during which the key holds the value. Otherwise it is a *backward* zone, and the whole
-//! cluster fits into any moment of it. An order exists if and only if no read ends before its write begins, no two
-//! forward zones overlap, and no backward zone lies within a forward one.
+//! A write and the reads of its value form a *cluster* (the paper's term for such a group), because no other write can
+//! come between them. The cluster's *zone* is the interval between the earliest end and the latest beginning of its
+//! operations. If the end comes first, this is a *forward* zone, during which the key holds the value. Otherwise it is
+//! a *backward* zone, and all operations of the cluster can take effect at any one moment in it. An order exists if and
+//! only if no read ends before its write begins, no two forward zones overlap, and no backward zone lies within a
+//! forward one.
 //!
 //! A write with an unknown outcome never ends. If nobody observed its value, it is ignored.
 

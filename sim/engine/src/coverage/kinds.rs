@@ -9,9 +9,9 @@ use iosdb_core::{
     message::{Admin, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
 };
 
-/// An enum whose variants a campaign counts.
+/// An enum whose variants are coverage goals of a campaign.
 pub trait Kind {
-    /// The number of this variant among all variants below; `None` if it need not occur.
+    /// The number of this variant among all variants below; `None` if the variant is not a coverage goal.
     fn number(&self) -> Option<usize>;
 }
 
@@ -20,7 +20,7 @@ macro_rules! kinds {
         /// Each enum with the names of its variants.
         const TABLE: &[(&str, &[&str])] = &[$((stringify!($name), &[$(stringify!($variant),)*]),)*];
 
-        /// The positions in the table.
+        /// The row of each enum in the table.
         enum Position { $($name,)* }
 
         $(impl Kind for $name {
@@ -46,8 +46,8 @@ kinds! {
     };
     ForwardOutcome { Placed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
-    // an empty disk is started only where it may join. `Taken` is possible but rare: it refuses a disk that joins
-    // before its predecessor has timed out.
+    // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
+    // its predecessor has not timed out yet.
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
     Body { Hello Members Register KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock };
@@ -61,7 +61,7 @@ kinds! {
     } never { Full Alarm };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
-    // The store answers nothing else while replies stay below their size limit.
+    // The store never gives the `never` answers while replies stay below their size limit.
     Answer { Value Missing Exists Count List Written Deleted Swapped NotSwapped } never { Omitted Error Unrecorded };
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred

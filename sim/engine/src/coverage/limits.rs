@@ -1,5 +1,5 @@
-//! The limits of numeric settings. Code on either side of a limit is only tested by runs with such values, so a
-//! campaign must cover every one of them.
+//! The limits of numeric settings. The code that handles an extreme value is tested only by runs that use that value,
+//! so a campaign must cover every limit.
 
 use crate::scenario::{NODES_MAX, Scenario, fields::Record};
 
@@ -8,7 +8,7 @@ use crate::scenario::{NODES_MAX, Scenario, fields::Record};
 type Limits = &'static [(&'static str, &'static [&'static str])];
 
 pub const CLUSTER: Limits = &[
-    // With a window of 512, promises and fetches come in pieces.
+    // With a window of 512, promises and fetches are split into several messages.
     ("window", &["1", "512"]),
     ("clients", &["1", "16"]),
     // The history keeps either only the latest revision, or all revisions.
@@ -28,7 +28,7 @@ pub const CLUSTER: Limits = &[
 pub const WORKLOAD: Limits = &[
     ("keys", &["1", "200"]),
     ("in_flight", &["1", "64"]),
-    // The large value exceeds a journal block, and every size threshold below which a payload is copied.
+    // The large value exceeds a journal block. It also exceeds every size threshold below which a payload is copied.
     ("value", &["1", "5000"]),
     ("watches", &["0", "8"]),
     ("lockers", &["0", "16"]),
@@ -59,7 +59,7 @@ pub fn names() -> impl Iterator<Item = String> {
     NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)
 }
 
-/// The numbers of the limits that a scenario covers.
+/// The positions, in the list of all limits, of the limits that a scenario covers.
 pub fn covered(scenario: &Scenario) -> impl Iterator<Item = usize> {
     let Scenario { cluster, workload, .. } = scenario;
     let nodes = NODES.iter().map(move |nodes| *nodes == cluster.nodes);

@@ -1,4 +1,4 @@
-//! Coverage goals of a campaign. A case that no run reaches is untested, however many seeds pass.
+//! Coverage goals of a campaign (a set of sweeps). A case that no run reaches is untested, however many seeds pass.
 //!
 //! There are three kinds of goals: situations, marked by `sometimes!` where they are detected; the variants of messages
 //! and options ([`kinds`]); and the limits of settings ([`limits`]). A campaign counts the runs that reach each goal,
@@ -15,7 +15,7 @@ use kinds::Kind;
 
 macro_rules! marks {
     ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
-        /// A situation worth reaching.
+        /// A situation that some run should reach.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[repr(usize)]
         pub enum Mark {
@@ -31,7 +31,7 @@ macro_rules! marks {
                 match self { $(Mark::$name => $text,)* }
             }
 
-            /// A description in words.
+            /// A description of the situation for readers.
             pub fn about(self) -> &'static str {
                 match self { $(Mark::$name => concat!($($doc),*),)* }
             }
@@ -61,7 +61,7 @@ marks! {
     LateAfterThreeViews = "late_after_three_views",
     /// A member finds both corrupt records and unidentified losses in one recovery.
     RottenAndLost = "rotten_and_lost",
-    /// A disk is damaged while the other stable members depend on a member that has repaired itself.
+    /// A disk is damaged while the other stable members depend on a member's repaired copies.
     RepairedCopyCounts = "repaired_copy_counts",
     /// The newest record on a disk with eager seals is damaged.
     NewestRecordRots = "newest_record_rots",
@@ -85,7 +85,7 @@ marks! {
     NobodyRuns = "nobody_runs",
     /// A paused leader resumes when another member leads a higher view.
     DeposedLeaderWakes = "deposed_leader_wakes",
-    /// The stable members heal while the leader is not one of them.
+    /// The stable members' faults end while the leader is not one of them.
     LeaderOutsideCore = "leader_outside_core",
     /// A client learns that there is no leader.
     RefusedNoLeader = "refused_no_leader",
@@ -101,10 +101,9 @@ marks! {
     TransferToStateless = "transfer_to_stateless",
     /// A leader is asked to hand over while it has open proposals that no phase 2 quorum can store.
     TransferWithoutQuorum = "transfer_without_quorum",
-    /// A successor leads while the old leader is paused or cannot hear it, and the old lease would still run.
+    /// A successor leads while the old leader is paused or cannot hear it, and the old lease has not run out.
     TransferFromSilenced = "transfer_from_silenced",
-    /// While faults continue, the stable members serve a client, after being undisturbed long enough that they are
-    /// required to answer.
+    /// During faults, the stable members serve a client after being undisturbed long enough that they must answer.
     ServedBesideFaults = "served_beside_faults",
     /// An operator has copied a whole snapshot from a member for a backup.
     BackupCopied = "backup_copied",
@@ -120,7 +119,7 @@ marks! {
     PermitsShared = "permits_shared",
     /// The winner of an election replaces its value.
     Proclaimed = "proclaimed",
-    /// A new value of the winner of an election is refused.
+    /// An attempt by the winner of an election to replace its value is refused.
     ProclamationRefused = "proclamation_refused",
     /// An observer reports the winner of an election.
     LeaderObserved = "leader_observed",
@@ -174,7 +173,7 @@ impl Coverage {
         self.set(mark as usize);
     }
 
-    /// Adds the variant of a message, answer or option.
+    /// Records that a variant of a message, answer or option has occurred.
     pub fn saw(&mut self, kind: &impl Kind) {
         if let Some(number) = kind.number() {
             self.set(FIRST_KIND + number);
@@ -191,7 +190,7 @@ impl Coverage {
         }
     }
 
-    /// Adds the settings of a scenario.
+    /// Records the variants and limits that a scenario's settings cover.
     pub fn settings(&mut self, scenario: &Scenario) {
         let options = &scenario.cluster.options;
         self.saw(&scenario.cluster.quorum);

@@ -20,7 +20,8 @@ use iosdb_checker::history::Outcome as Answer;
 use iosdb_core::{NodeId, Note, OpId, Span as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
-/// Maximum number of characters in a text. Longer ones are truncated with a note.
+/// Maximum number of characters in a displayed text. A longer text is truncated, and says how many characters are
+/// missing.
 const TEXT_MAX: usize = 240;
 
 /// Receives the trace events of a run.
@@ -67,7 +68,7 @@ struct MemberState {
 }
 
 impl Builder {
-    /// Creates a builder for one run. `name` and `text` describe the scenario file.
+    /// Creates a builder for one run. `name` and `text` are the name and contents of the scenario file.
     pub fn new(name: &str, text: &str, scenario: &Scenario) -> Self {
         let (nodes, clients) = (scenario.cluster.nodes, scenario.cluster.clients);
         let lane = |name: String, client| Lane { name, client };
@@ -545,7 +546,7 @@ fn story(text: &str) -> Vec<String> {
     paragraphs
 }
 
-/// Truncates texts of entries and snapshots, which may be arbitrarily long.
+/// Truncates a text to `TEXT_MAX` characters. Descriptions of entries and snapshots can be arbitrarily long.
 fn truncated(text: &str) -> String {
     match text.char_indices().nth(TEXT_MAX) {
         Some((end, _)) => format!("{} … and {} characters more", &text[..end], text[end..].chars().count()),

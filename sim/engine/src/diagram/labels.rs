@@ -10,9 +10,9 @@ pub struct Label {
     /// Its importance, from 1 (highest) to 3.
     pub rank: u8,
     pub text: String,
-    /// The log index that it is about.
+    /// The log index that the event refers to.
     pub index: Option<Index>,
-    /// The view that it is about.
+    /// The view that the event refers to.
     pub view: Option<View>,
 }
 
@@ -56,7 +56,7 @@ pub fn of_note(note: &Note) -> Label {
     Label { what, rank, text: note.to_string(), index, view }
 }
 
-/// The label of a client's trace event; `None` if its connections already show it.
+/// The label of a client's trace event; `None` if the client's connection events already show it.
 pub fn of_client_note(note: &ClientNote) -> Option<Label> {
     let (what, rank, text) = match note {
         ClientNote::Retried { operation, attempt } => ("retries", 2, format!("operation {operation}, try {attempt}")),

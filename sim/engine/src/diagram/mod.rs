@@ -3,11 +3,11 @@
 //!
 //! The trace of the run ([`crate::world::trace_event`]) is converted to plain data ([`model`]) here. The page
 //! (`page.html`, `page.css`, `page.js`) contains that data, draws the visible part, and needs no network, font or
-//! second file. The data may contain arbitrary bytes from clients, so none of it may become markup: it is embedded as
-//! JSON without any `<`, and the script only ever sets text.
+//! second file. The data can contain arbitrary bytes from clients, so it must never be parsed as markup: it is embedded
+//! as JSON without any `<`, and the script only ever sets text.
 //!
-//! The size of a page is limited. If a run does not fit, its beginning is left out, because the violation is at the
-//! end, and the page says so.
+//! The size of a page is limited. If a run does not fit, its beginning is left out, because any violation is at the
+//! end. The page then says what is missing.
 
 pub mod model;
 
@@ -27,8 +27,8 @@ use build::Builder;
 use iosdb_core::Time;
 use model::Diagram;
 
-/// The default for the maximum number of messages, moments, disk operations and client operations on a page. It
-/// corresponds to about five megabytes, a size that every browser still scrolls smoothly.
+/// The default limit on the total number of messages, point events, disk operations and client operations on a page.
+/// This limit corresponds to about five megabytes, a size that every browser still scrolls smoothly.
 pub const SHOWN_MAX: usize = 20_000;
 
 /// The part of a run to show.
@@ -48,7 +48,7 @@ impl Default for Window {
     }
 }
 
-/// Runs a scenario and converts it to a diagram. `name` and `text` describe the scenario file.
+/// Runs a scenario and converts it to a diagram. `name` and `text` are the name and contents of the scenario file.
 pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, window: Window) -> (Diagram, Outcome) {
     let (builder, outcome) = world.listen(scenario, Builder::new(name, text, scenario), Builder::take);
     let mut diagram = builder.finish(scenario, &outcome);
@@ -56,7 +56,7 @@ pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, w
     (diagram, outcome)
 }
 
-/// Converts the steps of an exploration to a diagram. `name` and `text` describe their file.
+/// Converts the steps of an exploration to a diagram. `name` and `text` are the name and contents of the steps file.
 pub fn diagram_of_steps(
     program: &Program,
     name: &str,
@@ -77,7 +77,7 @@ pub fn diagram_of_steps(
     Ok(diagram)
 }
 
-/// Removes everything outside the time window, and the oldest events beyond the window's maximum count.
+/// Removes everything outside the time window, and the oldest events in excess of `window.most`.
 fn trim_to_window(diagram: &mut Diagram, window: Window) {
     let whole = diagram.size();
     let (mut from, to) = (window.from, window.to.min(diagram.ended));

@@ -93,7 +93,7 @@ pub struct Message {
 /// The outcome of one copy of a message.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct CopyEnd {
-    /// The time; the end of the run if the copy was still in flight.
+    /// The time at which the copy arrived or was lost; the end of the run if it was still in flight.
     pub at: u64,
     pub how: CopyOutcome,
     /// The time at which the copy began to wait for a paused receiver.
@@ -122,7 +122,7 @@ pub struct Span {
     pub from: u64,
     pub to: u64,
     pub text: String,
-    /// The view that it is about, as an index into [`Diagram::views`].
+    /// The view that the span refers to, as an index into [`Diagram::views`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub view: Option<usize>,
 }
@@ -131,7 +131,7 @@ pub struct Span {
 #[serde(rename_all = "lowercase")]
 pub enum LaneState {
     Down,
-    /// Takes no input.
+    /// The process is paused and handles no input.
     Paused,
     /// Has promised a view and follows its leader.
     Follows,
@@ -155,10 +155,10 @@ pub struct Mark {
     /// Its importance: 1 changes the course of a run, 2 is progress, 3 is detail.
     pub rank: u8,
     pub text: String,
-    /// The log index that it is about.
+    /// The log index that the event refers to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// The view that it is about, as an index into [`Diagram::views`].
+    /// The view that the event refers to, as an index into [`Diagram::views`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub view: Option<usize>,
 }
@@ -166,14 +166,14 @@ pub struct Mark {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Write {
     pub lane: u8,
-    /// The time of its submission.
+    /// The time at which the write was submitted.
     pub from: u64,
-    /// The time of its end.
+    /// The time at which the write ended.
     pub to: u64,
     pub how: WriteStatus,
     /// The journal facts that the write contains.
     pub text: String,
-    /// The first log index that it is about.
+    /// The first log index that the write refers to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
 }
@@ -193,10 +193,10 @@ pub enum WriteStatus {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct Operation {
     pub lane: u8,
-    /// The number of the operation among those of its client, from 1.
+    /// The position of the operation among its client's operations, starting at 1.
     pub number: u32,
     pub from: u64,
-    /// The time of its end, or the end of the run.
+    /// The time at which the operation ended; the end of the run if it was still pending.
     pub to: u64,
     pub asked: String,
     pub answer: String,
@@ -273,7 +273,7 @@ impl Diagram {
         }
     }
 
-    /// The number of messages, moments, disk operations and client operations.
+    /// The number of messages, point events, disk operations and client operations.
     pub fn size(&self) -> usize {
         self.messages.len() + self.marks.len() + self.writes.len() + self.operations.len()
     }

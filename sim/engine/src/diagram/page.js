@@ -58,12 +58,12 @@ const messages = data.messages.map((it) => ({
   dimmed: data.kinds[it.kind].family + "~", y: 0, ys: it.ends.map(() => 0), hs: it.ends.map(() => 0),
   label: nameOf(it) + subject(it, data.kinds[it.kind].family === "election"),
 }));
-/// Requests and responses have many kinds; the first word of their text names it.
+/// Requests and responses have many kinds; the first word of a message's text names its kind.
 function nameOf(it) {
   const { name, family } = data.kinds[it.kind];
   return family === "client" ? it.text.split(/[ {]/, 1)[0] : name;
 }
-/// A message of an election is labelled with its view, any other with its index if it has one.
+/// An election message is labelled with its view. Any other message is labelled with its index, if it has one.
 function subject(it, election) {
   if (it.index !== undefined && !(election && it.view !== undefined)) return " " + it.index;
   return it.view !== undefined ? " " + data.views[it.view] : "";
@@ -203,7 +203,7 @@ function clampView() {
   state.shift = Math.min(Math.max(state.shift, 0), Math.max(laneWidth() * rows.length + GUTTER - width, 0));
 }
 
-/// Applies a change that affects heights, and keeps the centre of the view in place.
+/// Applies a change that affects heights, and keeps the centre of the viewport in place.
 function keepCentre(change) {
   const middle = (height + TOP) / 2;
   const time = knots ? toTime((middle - TOP + state.scroll) / state.zoom) : BEGIN;
@@ -246,8 +246,9 @@ function find() {
   byId("found").textContent = words ? `${matching} found` : "";
 }
 
-/// The causal past: for each lane, everything up to the last message that leads to the event, directly or through other
-/// lanes. One pass over the arrivals, latest first, is enough, because every message is sent before it arrives.
+/// The causal past: for each lane, everything up to the last message that causally precedes the event, directly or
+/// through other lanes. One pass over the arrivals, latest first, is enough, because every message is sent before it
+/// arrives.
 function pastOf(item) {
   const bound = data.lanes.map(() => -1);
   const lane = item.sort === "message" ? item.it.from : item.lanes[0];
@@ -763,7 +764,7 @@ function drawHead() {
   pen.fillText("time", 12, 21);
 }
 
-/// An overview of the whole run: leaders, members that were down, activity, and the position of the view.
+/// An overview of the whole run: leaders, members that were down, activity, and the position of the viewport.
 function drawOverview() {
   const ink = overview.getContext("2d"), tall = (y) => 6 + y / knots.whole * (height - 12);
   if (!glance) drawOverviewBase(glance = glancePicture, tall);
@@ -1138,7 +1139,7 @@ rebuild();
 listen();
 select(null);
 fit();
-// The initial position: the violation, the time in the address (#612.5ms), or the first event.
+// The initial position: the violation, the time in the URL (#612.5ms), or the first event.
 state.zoom = Math.max(state.zoom, 1.6);
 const named = /^#([0-9.]+)ms$/.exec(location.hash);
 if (named) showTime(Number(named[1]) * 1e6, 0.3);

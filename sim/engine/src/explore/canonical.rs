@@ -1,20 +1,21 @@
 //! The canonical form of a node: the part of its state that decides what it does next.
 //!
-//! Two paths often lead to nodes that differ only in clocks, counters and file positions. The search treats them as one
-//! state, or it would never end. The node's fields are private, but it prints itself (`Debug`). That text is reduced:
-//! - fields in [`DROPPED`] are left out, and most of the journal, whose content the search follows by itself;
+//! Two paths often lead to nodes that differ only in clocks, counters and file positions. The search must treat them as
+//! one state, or it would never end. The node's fields are private, but its `Debug` output shows them. That text is
+//! reduced as follows:
+//! - fields in [`DROPPED`] are left out, as is most of the journal, whose content the search tracks separately;
 //! - a time is replaced by its relation to the node's clock: past, present or future. That is enough, because time
 //!   passes only in steps that are longer than every timeout;
 //! - a journal position is replaced by its distance from the durable position;
-//! - a retry count is capped at the value from which it has no effect.
+//! - a retry count is capped at the value beyond which more retries change nothing.
 //!
-//! A mistake here would hide behaviour. So the search takes samples of merged nodes, feeds the same events to both, and
-//! compares what follows ([`super::search::Search::check`]).
+//! A mistake here would hide behaviour. So the search takes samples of merged nodes, feeds the same events to both
+//! nodes of each pair, and compares the results ([`super::search::Search::check`]).
 
 use super::tables::FETCHES_MAX;
 use iosdb_core::{Span, Time};
 
-/// Fields that do not decide what a node does, with the reason.
+/// Fields that do not affect a node's behaviour, each with the reason why.
 pub const DROPPED: &[(&str, &str)] = &[
     ("config", "never changes"),
     ("options", "never changes"),
@@ -32,16 +33,16 @@ pub const DROPPED: &[(&str, &str)] = &[
     ("round", "counts heartbeats, and their answers are not explored"),
     ("grown", "a sum over the whole incarnation, only for snapshots by size, which are off"),
 ];
-/// Fields that only decide what the journal writes. They do not matter once no crash can follow.
+/// Fields that only decide what the journal writes. They do not matter once no further crash is possible.
 const DROPPED_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
 
 /// The retransmission backoff stops growing after this many retries.
 const RESENT_MAX: u64 = 4;
-/// After this many stalls, a snapshot transfer may be replaced by another one. Further stalls have no effect.
+/// After this many stalls, a snapshot transfer can be replaced by another one. Further stalls have no effect.
 const STALLS_MAX: u64 = 2;
 
-/// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no crash
-/// can follow.
+/// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no
+/// further crash is possible.
 pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value(&text[start..])]);
     let durable = (number(journal, "synced"), number(journal, "durable"));
@@ -114,7 +115,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Reduces the messages that are held back until a disk write completes, and drops duplicates.
+    /// Canonicalizes the messages that are held back until a disk write completes, and drops duplicates.
     fn withheld(&self, text: &str) -> String {
         let mut effects: Vec<&str> = Vec::new();
         let mut canonical_form = String::new();
@@ -151,7 +152,7 @@ fn number(text: &str, name: &str) -> u64 {
     field(text, name).and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
-/// The length of a value, up to the comma or bracket that follows it.
+/// The length in bytes of the value at the start of `text`, up to the comma or bracket that follows it.
 fn value(text: &str) -> usize {
     let (mut depth, mut quoted, mut escaped) = (0, false, false);
     for (at, byte) in text.bytes().enumerate() {

@@ -9,7 +9,7 @@ use super::{
 };
 use std::collections::BTreeSet;
 
-/// Maximum number of messages that one pair receives.
+/// Maximum number of messages that are delivered to one pair of merged members.
 const MESSAGES_MAX: usize = 24;
 
 /// Compares `member` with the member `into`, with which it was merged. The error names the event after which they
@@ -39,8 +39,9 @@ pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Enviro
     Ok(())
 }
 
-/// Checks that pruned messages have no effect later either. `pruned` holds the steps in which they were pruned, in
-/// ascending order. Returns a message that does have an effect.
+/// Checks that messages pruned for having no effect also have no effect in any later state of their receiver. `pruned`
+/// holds the steps in which they were pruned, in ascending order. Returns a message that does have an effect, if there
+/// is one.
 pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Option<u32> {
     let successors = tables.successors();
     let mut open: Vec<(u32, u32)> =

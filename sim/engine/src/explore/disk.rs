@@ -26,15 +26,15 @@ struct Performed {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
     promised: Option<View>,
-    /// For each index, the newest acceptance made before the index was known to be committed. A restart ignores later
-    /// acceptances.
+    /// For each index, the last acceptance that was stored before the index was known to be committed. A restart
+    /// ignores later acceptances.
     accepted: BTreeMap<Index, (View, Digest)>,
     committed: BTreeMap<Index, Digest>,
     commit_index: Index,
 }
 
 impl Disk {
-    /// Records that an operation has become durable. Returns the facts that are certain from now on.
+    /// Records that an operation has become durable. Returns the journal facts that are durable as a result.
     pub fn perform(&mut self, action: DiskAction) -> Vec<Fact> {
         let facts = self.witness.durable(&action, |_| {});
         self.last = Some(Arc::new(Performed { before: self.last.take(), action }));

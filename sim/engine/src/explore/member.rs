@@ -1,8 +1,8 @@
 //! One member of the explored cluster: the real node with its disk, and everything that its driver does.
 //!
 //! An [`ExploredMember`] is a value. Applying an [`Event`] to it gives its possible next values, each with the messages
-//! that it sent. The driver is the simplest one: it feeds one input, ends the loop iteration, and starts the disk
-//! operations that the node asks for. The clock advances only in events that explicitly let time pass.
+//! that it sent. The driver is minimal: it feeds one input, ends the loop iteration, and starts the disk operations
+//! that the node asks for. The clock advances only in events that explicitly let time pass.
 
 use super::{canonical::canonical_form, disk::Disk, program::Program};
 use crate::{
@@ -28,7 +28,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The time at which the cluster is bootstrapped.
 pub const START: Time = Time(3_600_000_000_000);
-/// Longer than the sum of all timeouts.
+/// A time step that is longer than the sum of all timeouts.
 const PAUSE: Span = Span::secs(60);
 /// Maximum number of loop iterations after one input. A node that needs more is in a livelock.
 const ITERATIONS_MAX: usize = 1000;
@@ -36,7 +36,7 @@ const ITERATIONS_MAX: usize = 1000;
 /// A message and its receiver.
 pub type Sent = (NodeId, PeerMessage);
 
-/// A property that one member has broken.
+/// A violated property: the oracle, and a description of the violation.
 pub type Finding = (Oracle, String);
 
 /// An event at one member.
@@ -54,19 +54,19 @@ pub enum Event {
     Sync,
     /// The machine loses power and starts again. Each operation in progress is either durable or lost.
     Crash {
-        /// Whether this is the last crash of the path.
+        /// Whether no further crash follows on this path of the search.
         last: bool,
     },
-    /// Another member has started again, in this incarnation.
+    /// Another member has restarted as `incarnation`.
     Restarted {
         peer: NodeId,
         incarnation: Incarnation,
-        /// Whether that was the last crash of the path.
+        /// Whether no further crash follows on this path of the search.
         last: bool,
     },
 }
 
-/// Facts about a member that others may rely on permanently, even after a crash.
+/// Facts about a member that other members can rely on permanently, even after a crash.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Record {
     /// Every acceptance that was ever durable here.
@@ -161,7 +161,7 @@ impl ExploredMember {
         self.id
     }
 
-    /// Its index in lists of all members.
+    /// The member's position in lists of all members.
     pub fn position(&self) -> usize {
         usize::from(self.id.0)
     }
@@ -171,7 +171,7 @@ impl ExploredMember {
         self.crash_free
     }
 
-    /// The highest view that it has promised.
+    /// The highest view that the member has promised.
     pub fn promised(&self) -> View {
         self.node.status().view
     }
@@ -190,7 +190,7 @@ impl ExploredMember {
         self.node.status().incarnation
     }
 
-    /// The last index of its log.
+    /// The last index of the member's log.
     pub fn last(&self) -> Index {
         self.node.status().last
     }
@@ -228,7 +228,8 @@ impl ExploredMember {
                 return;
             }
             self.feed(Input::Wake, sent);
-            // Writes of id slots complete at once: the search does not damage disks, so nothing depends on them.
+            // Writes of the journal's id slots complete immediately: the search does not damage disks, so nothing
+            // depends on them.
             while let Some(position) = self.pending.iter().position(|(_, action)| is_seal(action)) {
                 self.complete(position, sent);
             }
@@ -336,7 +337,7 @@ impl ExploredMember {
         }
     }
 
-    /// Records the promises on which others rely from now on.
+    /// Records the promise that a sent message implies. Other members rely on it from now on.
     fn note_promise(&mut self, message: &PeerMessage) {
         let view = match message {
             PeerMessage::Promise(promise) => promise.view,
@@ -423,8 +424,8 @@ impl ExploredMember {
     }
 
     /// Simulates an election timeout: no message arrives for a long time. If the member leads, it steps down first.
-    /// Then the member starts a pre-vote, which succeeds: the others miss their leader too, and none has promised a
-    /// view as high as `view`.
+    /// Then the member starts a pre-vote, which succeeds: the other members have lost contact with their leader too,
+    /// and none has promised a view as high as `view`.
     fn campaign(&mut self, view: View, env: &Environment, sent: &mut Vec<Sent>) {
         self.pre_vote = None;
         // A leader steps down first, and starts a pre-vote only after another timeout.
@@ -448,7 +449,8 @@ impl ExploredMember {
         self.pre_vote = None;
     }
 
-    /// The possible states of the member after a crash: one for each set of disk operations that may have completed.
+    /// The possible states of the member after a crash: one for each subset of the pending disk operations that could
+    /// have completed.
     fn crashes(&self, last: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
         let mut open = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
@@ -532,7 +534,7 @@ impl ExploredMember {
     }
 }
 
-/// Whether an operation writes id slots only.
+/// Whether an operation writes only id slots and commit indexes.
 fn is_seal(action: &DiskAction) -> bool {
     let DiskAction::Write { file: FileId::Segment(segment), writes } = action else { return false };
     facts(FileId::Segment(*segment), writes)

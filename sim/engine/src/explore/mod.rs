@@ -9,8 +9,9 @@
 //! trail     the steps to such a state, as text      replay: run them, draw them
 //! complete  all of this, for one set-up
 //! ```
-//! Messages are a set that only grows: each may arrive at any time, any number of times, or never. So loss, delay and
-//! repetition need no steps of their own. `docs/exploring.md` says how to use it, and what it leaves out.
+//! Sent messages form a set that only grows: each can arrive at any time, any number of times, or never. So loss, delay
+//! and repetition need no steps of their own. `docs/exploring.md` says how to use the search, and what it does not
+//! cover.
 
 mod compare;
 mod complete;

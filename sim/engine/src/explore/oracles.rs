@@ -36,7 +36,7 @@ pub fn broken(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<F
     finding.or_else(|| different_states(members))
 }
 
-/// Two members whose states differ after the same index.
+/// Looks for two members whose states differ after they have executed the same index.
 fn different_states(members: &[&ExploredMember]) -> Option<Finding> {
     let mut states: BTreeMap<Index, (NodeId, u64)> = BTreeMap::new();
     for member in members {

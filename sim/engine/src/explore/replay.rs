@@ -33,7 +33,7 @@ pub struct Replay {
 /// The result of a replay.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Replayed {
-    /// The finding, and the number of the step that led to it, from 1.
+    /// The number of the violating step, starting at 1, and the violation.
     pub finding: Option<(usize, Finding)>,
     pub trace: Vec<(Time, TraceEvent)>,
 }

@@ -2,7 +2,7 @@
 //!
 //! The states of one level are divided among threads. The threads only read the tables. Missing entries are computed
 //! between the parallel passes, and inserted in a fixed order. So the result does not depend on the number of threads,
-//! and a violation is found by a shortest path.
+//! and a violation is reached by a shortest path.
 
 use super::{
     compare::{compare, wrongly_pruned},
@@ -26,7 +26,7 @@ use std::{
 const BLOCK: usize = 1 << 16;
 /// The number of steps computed in one batch. It is limited because their results are large.
 const STEPS_PER_BATCH: usize = 1 << 12;
-/// Maximum number of merged members that are kept for a comparison.
+/// Limit on the number of merged members that are kept as samples for a later comparison.
 const MERGED_SAMPLES_MAX: usize = 400;
 
 /// A state of the cluster. Members and messages are stored as their ids in [`Tables`].
@@ -77,7 +77,7 @@ struct WorkerResult {
     candidates: Vec<Candidate>,
     messages: Vec<u32>,
     missing: Vec<Key>,
-    /// Pruned messages, each with the state of its receiver.
+    /// Messages that were pruned because they have no effect, each with the state of its receiver.
     pruned: Table<()>,
     /// States whose expansion is deferred because some of their steps are not computed yet.
     deferred: Vec<u32>,
@@ -90,7 +90,7 @@ pub struct Report {
     pub states: u64,
     /// The search depth: every visited state was reached within this many steps.
     pub depth: u32,
-    /// States that were reached and not expanded. Zero if the search is complete.
+    /// The number of states that were reached but not expanded. Zero if the search is complete.
     pub left: u64,
     /// The numbers of distinct member states, messages, and member steps.
     pub members: u64,
@@ -170,7 +170,7 @@ impl Search {
         &self.setup
     }
 
-    /// Searches until everything is seen, a property is broken, or `should_stop` returns true.
+    /// Searches until all states are visited, a property is violated, or `should_stop` returns true.
     pub fn run(&mut self, should_stop: &dyn Fn(&Report) -> bool) -> Report {
         let mut report = Report::default();
         let mut level = Vec::from([self.root]);
@@ -301,8 +301,8 @@ impl Search {
         }
     }
 
-    /// Calls `visit` for every step from `state` that changes something. Returns false if steps are not known yet, and
-    /// adds them to `missing`.
+    /// Calls `visit` for every step from `state` that changes something. If some steps are not computed yet, adds them
+    /// to `missing` and returns false.
     fn steps(
         &self,
         state: &ClusterState,
@@ -379,7 +379,7 @@ impl Search {
     }
 
     /// Whether a message has no effect on arrival, now or later. Such messages are pruned, because they would multiply
-    /// the states. [`Search::check`] tests the assumption that they never regain an effect.
+    /// the number of states. [`Search::check`] tests the assumption that they never regain an effect.
     fn can_prune(&self, member: u32, message: u32, missing: &mut Vec<Key>, pruned: &mut Table<()>) -> bool {
         let (tables, summary) = (&self.tables, &self.tables.summaries[member as usize]);
         let code = tables.receive(member, message);
@@ -388,7 +388,7 @@ impl Search {
             return false;
         };
         let has_no_effect = outcomes.iter().all(|outcome| outcome.next == member && outcome.sent.is_empty());
-        // Pending disk writes may change the message's effect. So may a crash, because the member must then learn again
+        // Pending disk writes could change the message's effect. So could a crash, because the member must then relearn
         // what it held only in memory.
         let is_obsolete = !summary.writes
             && !self.kept.contains(&tables.kind(message))
@@ -413,7 +413,7 @@ impl Search {
         members.iter().fold(pool, |key, member| mix(key ^ u64::from(*member)))
     }
 
-    /// The steps from the initial state to the end of `edge`.
+    /// The steps from the initial state to the state that `edge` leads to.
     fn path(&self, edge: Edge) -> Vec<Choice> {
         let mut edges = Vec::from([edge]);
         while let Some(edge) = edges.last().filter(|edge| edge.from > 0) {
@@ -429,14 +429,14 @@ impl Search {
             });
             let (choice, members, pool) = taken.expect("the search has taken this step");
             path.push(choice);
-            // The pool of the last state may be missing from the tables. That is harmless, because no step follows.
+            // The pool of the last state can be missing from the tables. That is harmless, because no step follows.
             state = ClusterState { members, pool: self.tables.pool(pool).unwrap_or_default() };
         }
         path
     }
 }
 
-/// Divides `items` among threads, at least `least` for each. Returns the results in order.
+/// Divides `items` among threads, in chunks of at least `least` items. Returns the results in order.
 fn in_parallel<T: Sync, R: Send>(jobs: usize, items: &[T], least: usize, act: impl Fn(&[T]) -> R + Sync) -> Vec<R> {
     let size = items.len().div_ceil(jobs * 8).max(least);
     if jobs == 1 || items.len() <= size {

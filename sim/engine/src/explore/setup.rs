@@ -19,11 +19,11 @@ pub const MEMBERS_MAX: usize = 5;
 /// The size of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bounds {
-    /// Maximum number of elections, over all members.
+    /// Maximum number of elections in the whole cluster.
     pub views: u8,
     /// Clients write up to this index of the log.
     pub indexes: u8,
-    /// Maximum number of crashes, over all members: 0 or 1.
+    /// Maximum number of crashes in the whole cluster: 0 or 1.
     pub crashes: u8,
 }
 
@@ -33,11 +33,11 @@ pub struct Setup {
     /// Members and their settings. Client settings are ignored. If there is a spare machine, it has already joined, and
     /// an operator asks n0 to replace the last initial member with it.
     pub cluster: Cluster,
-    /// The views that members may open, in ascending order.
+    /// The views for which members are allowed to campaign, in ascending order.
     pub views: Vec<View>,
     /// Client writes go up to this index.
     pub indexes: u8,
-    /// Maximum number of crashes, over all members.
+    /// Maximum number of crashes in the whole cluster.
     pub crashes: u8,
     pub program: Program,
 }
@@ -62,8 +62,9 @@ impl fmt::Display for Setup {
 
 impl Setup {
     /// The set-ups that together cover every order in which `views` elections can happen. Symmetry reduction ignores
-    /// the names of members: the first to open a view is n0, the next n1, and so on. This loses nothing as long as
-    /// rounds differ. Two views of the same round are ordered by member name, so such cases get their own set-up.
+    /// the names of members: the first candidate is n0, the next n1, and so on. No behaviour is missed as long as the
+    /// views have different rounds. Two views of the same round are ordered by member name, so such cases get their own
+    /// set-up.
     pub fn all(cluster: &Cluster, program: &Program, bounds: Bounds) -> Vec<Setup> {
         let Bounds { views, indexes, crashes } = bounds;
         let setup = |views| Setup { cluster: cluster.clone(), views, indexes, crashes, program: program.clone() };
@@ -133,12 +134,13 @@ impl Setup {
     }
 }
 
-/// Every order of `views` elections around the membership change in which n0 is a candidate before the change. Names
-/// matter here, because n0 proposes the change and the last initial member leaves.
+/// Every order of `views` elections before and after the membership change. Only orders in which n0 is a candidate
+/// before the change are kept. Member names matter here, because n0 proposes the change and the last initial member
+/// leaves.
 fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
     let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
-    // The first round of the new epoch belongs to the leader that ends the old one.
+    // The first round of the new epoch belongs to the leader that ends the old epoch.
     let renewal = View::first_of(Epoch(1)).round + 1;
     let mut orders: Vec<Vec<View>> = Vec::from([Vec::new()]);
     for _ in 0..views {
@@ -155,7 +157,7 @@ fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
 }
 
 impl Replacement {
-    /// The spare machine `new` takes the place of the last member.
+    /// Builds the change in which the spare machine `new` replaces the last member.
     fn by(new: NodeId, configuration: &Configuration) -> Self {
         let mut draft = configuration.draft().clone();
         draft.members.pop();

@@ -1,8 +1,8 @@
 //! Interning tables of the search: members, messages, sets of messages, and the results of steps.
 //!
 //! A cluster has many states, but each member has few, so most steps have already been taken on another path. Each step
-//! is therefore computed once, and a state of the cluster is a few ids. Ids are assigned in a fixed order, which does
-//! not depend on threads.
+//! is therefore computed once, and a state of the cluster is stored as a few ids. Ids are assigned in a fixed order,
+//! which does not depend on threads.
 
 use super::{
     member::{Environment, Event, ExploredMember},
@@ -27,7 +27,7 @@ pub const FETCHES_MAX: u64 = 4;
 #[expect(clippy::disallowed_types, reason = "tables of millions of entries, in which only single keys are looked up")]
 pub type Table<V> = std::collections::HashMap<u64, V, BuildHasherDefault<WordHasher>>;
 
-/// Keys are hashes or packed numbers; one multiplication spreads them.
+/// A hasher for keys that are already hashes or packed numbers, so one multiplication mixes them well enough.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct WordHasher(u64);
 
@@ -48,7 +48,7 @@ impl Hasher for WordHasher {
 #[derive(Clone, Copy, Debug)]
 pub struct MemberSummary {
     pub restarts: u8,
-    /// The position of the next view that it may open, in [`Setup::views`].
+    /// The position in [`Setup::views`] of the next view for which the member can campaign.
     pub next_view: Option<u8>,
     /// The member became a candidate in a view outside the bounds.
     pub out_of_bounds: bool,
@@ -78,10 +78,10 @@ struct MessageHeader {
     view: Option<View>,
 }
 
-/// The messages sent so far that may still have an effect. Each may arrive at any time, any number of times, or never.
+/// The messages sent so far that can still have an effect. Each can arrive at any time, any number of times, or never.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Pool {
-    /// In ascending order.
+    /// Message ids, in ascending order.
     pub messages: Box<[u32]>,
 }
 
@@ -89,14 +89,14 @@ pub struct Pool {
 #[derive(Clone, Debug)]
 pub struct StepOutcome {
     pub next: u32,
-    /// In ascending order.
+    /// The ids of the messages sent, in ascending order.
     pub sent: Box<[u32]>,
-    /// The step may break a property of the cluster: something new was accepted or committed, or the member has a
-    /// finding.
+    /// Whether the oracles must check the result: something new was accepted, committed or executed, or the member has
+    /// violated a property.
     pub needs_check: bool,
 }
 
-/// An event as a number. See [`Tables::event`].
+/// An event encoded as a number. See [`Tables::event`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct EventCode(pub u32);
 
@@ -120,7 +120,7 @@ impl EventCode {
         EventCode(Self::CRASH + u32::from(last))
     }
 
-    /// Opens the view at this index in [`Setup::views`].
+    /// The code of a campaign for the view at this position in [`Setup::views`].
     pub fn campaign(view: u8) -> EventCode {
         EventCode(Self::CAMPAIGN + u32::from(view))
     }
@@ -130,7 +130,7 @@ impl EventCode {
     }
 }
 
-/// A step whose result is not known yet: a member and a code.
+/// Identifies a step: a member id and an event code, packed into one number.
 pub type Key = u64;
 
 pub fn key(member: u32, code: EventCode) -> Key {
@@ -144,7 +144,7 @@ pub struct Tables {
     pub summaries: Vec<MemberSummary>,
     member_ids: Table<u32>,
     pub messages: Vec<Message>,
-    /// In the order of `messages`.
+    /// The header of each entry of `messages`, in the same order.
     headers: Vec<MessageHeader>,
     message_ids: Table<u32>,
     pub pools: Vec<Pool>,
@@ -247,7 +247,7 @@ impl Tables {
         let id = self.members.len() as u32;
         let promised = member.promised();
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
-        // The leader at the end of an epoch opens the first round of the next one by itself.
+        // The leader at the end of an epoch automatically campaigns for the first round of the next epoch.
         let is_renewal = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_within() == 1;
         self.summaries.push(MemberSummary {
             restarts: (member.incarnation().0 - 1) as u8,
@@ -306,8 +306,8 @@ impl Tables {
     }
 
     /// The step in which a member receives a message. A leader that still hears its followers would not answer a higher
-    /// `Prepare`, but open a view of its own. So such a `Prepare` is delivered late, after the leader has lost contact
-    /// with its followers.
+    /// `Prepare`; it would campaign for a new view instead. So such a `Prepare` is delivered late, after the leader has
+    /// lost contact with its followers.
     pub fn receive(&self, member: u32, message: u32) -> EventCode {
         let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
         let is_higher = header.view.is_some_and(|view| view > summary.promised);

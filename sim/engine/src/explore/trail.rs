@@ -12,7 +12,8 @@
 //! crash n1 variant=2
 //! write n0
 //! ```
-//! `deliver` names a message like a scenario's `set drop` does; with `late`, the receiver's process was paused before.
+//! `deliver` identifies a message in the same way as `set drop` in a scenario. With `late`, the receiver's process is
+//! paused before the message arrives.
 
 use crate::scenario::{Delivery, Endpoint, Override, Scenario, event::Subject, parse};
 use iosdb_core::{Index, NodeId, View};
@@ -34,7 +35,8 @@ pub enum Step {
     Write(NodeId),
     /// A member's disk completes its operations.
     Sync(NodeId),
-    /// A member loses power and starts again. `variant` selects which operations were completed before.
+    /// A member loses power and starts again. `variant` selects which pending disk operations complete before the
+    /// crash.
     Crash { node: NodeId, variant: usize },
     /// A message arrives: the `nth` one sent with this sender, receiver and subject.
     Deliver { from: NodeId, to: NodeId, subject: Subject, nth: u32, late: bool },
@@ -45,7 +47,7 @@ pub enum Step {
 pub struct Trail {
     /// Only the cluster settings and the expectation of this scenario are used.
     pub scenario: Scenario,
-    /// The number of crashes after which disk operations complete at once.
+    /// The number of crashes allowed. After the last one, disk operations complete immediately.
     pub crashes: u8,
     pub steps: Vec<Step>,
 }

@@ -1,5 +1,5 @@
-//! Changes of the configuration: at any time, often close to each other or to an election. Some members crash just when
-//! they enter the next epoch, and some are the last to learn that their epoch has ended.
+//! Generates configuration changes. They come at any time, often close to each other or to an election. Some members
+//! crash just when they enter the next epoch, and some are the last to learn that their epoch has ended.
 
 use super::{draw::Draw, extend_timeouts, rare::has_long_timeouts};
 use crate::{
@@ -38,7 +38,8 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
     if scenario.cluster.nodes > 1 && draw.coin() && may_stop_members {
         resize_cluster(draw, scenario);
     }
-    // Clients wait for each other in a narrow window, so timeouts are sized for the narrowest window of any epoch.
+    // In a narrow window, clients must wait for each other. So timeouts are sized for the narrowest window of any
+    // epoch.
     let window = scenario.cluster.window;
     let configurations = scenario.configurations().expect("every change fits");
     scenario.cluster.window = configurations.iter().map(Configuration::window).min().expect("at least the first one");
@@ -57,7 +58,7 @@ fn retried_change(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.push(Line { condition, action });
 }
 
-/// Adds and removes members, possibly replacing all of them. The operator retries, and the requests may overlap.
+/// Adds and removes members, possibly replacing all of them. The operator retries, and the requests can overlap.
 fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let nodes = scenario.cluster.nodes;
     scenario.cluster.spares = draw.range(0, u64::from(nodes).div_ceil(2).min(u64::from(nodes) - 1)) as u8;
@@ -84,8 +85,7 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A member other than the stable ones loses its disk, and gets a new one. The operator retries until the new disk is a
-/// voter.
+/// A non-stable member loses its disk, and gets a new one. The operator retries until the new disk is a voter.
 fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     // An old copy of a disk cannot be restored onto its replacement.
@@ -142,8 +142,8 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 /// Makes a member learn late that its epoch has ended. In the first epoch every member is a phase 1 quorum, so a
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
-/// learns the end of the epoch from a snapshot. Returns whether the cluster allows this. If so, the change to epoch 1
-/// should be the one planned here.
+/// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this scenario. If they do,
+/// the caller should let the change planned here be the one that starts epoch 1.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)
@@ -238,8 +238,8 @@ fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     }
 }
 
-/// Whether, with this quorum system, the stable members can make progress and the cluster survives the disks that lose
-/// synced data.
+/// Whether, with this quorum system, the stable members can make progress and the cluster survives the planned faults
+/// in which a disk loses synced data.
 fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
     let draft = ConfigurationDraft { members, quorum: quorum.clone(), ..ConfigurationDraft::default() };

@@ -75,8 +75,8 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     cluster
 }
 
-/// Draws weighted quorums, with thresholds whose sum exceeds the total weight, by one or more. With equal weights this
-/// yields any legal pair of quorum sizes.
+/// Draws weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can yield
+/// every legal pair of quorum sizes.
 fn weighted(draw: &mut Draw, nodes: u64) -> QuorumSpec {
     let equal = draw.coin();
     let mut weights: Vec<u16> = (0..nodes).map(|_| if equal { 1 } else { draw.range(0, 4) as u16 }).collect();
@@ -95,8 +95,8 @@ fn grid(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     QuorumSpec::Grid { rows, columns: nodes / rows, transposed: draw.coin() }
 }
 
-/// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of these, so
-/// that all pairs intersect.
+/// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of those
+/// quorums, so that every Q1 intersects every Q2.
 fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     let sets = |draw: &mut Draw| {
         let one = |draw: &mut Draw| {
@@ -118,7 +118,8 @@ fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     }
 }
 
-/// Three times out of four clients spread their operations over the run, otherwise they send them as fast as they can.
+/// Draws the workload. In three of four seeds, clients spread their operations over the run. In the others, they send
+/// operations as fast as they can.
 pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workload {
     let ops = draw.log(16, 300);
     let in_flight = if draw.one_in(3) { 1 } else { draw.log(1, 16) };
@@ -130,7 +131,7 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         reads: Percent(*draw.pick(&[0, 10, 30, 50, 90])),
         participant: Percent(match cluster.options.participant_read {
             true => *draw.pick(&[10, 50, 100]),
-            // Sometimes clients ask for a kind of read that the cluster does not serve. They must be refused.
+            // Sometimes clients ask for a kind of read that the cluster does not serve. Such reads must be refused.
             false if draw.one_in(8) => 10,
             false => 0,
         }),
@@ -145,7 +146,8 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
     }
 }
 
-/// Delays stay well below the election timeout: a cluster that cannot elect a leader tests little.
+/// Draws the properties of links. Delays stay well below the election timeout: a cluster that cannot elect a leader
+/// tests little.
 pub(super) fn links(draw: &mut Draw, timeout: Span, faults: bool) -> Links {
     let low = draw.log_time(50_000, (timeout.0 / 40).max(100_000));
     let mut links = Links { delay: (Span(low), Span(low * draw.range(1, 4))), ..Links::default() };

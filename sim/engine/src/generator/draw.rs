@@ -16,7 +16,7 @@ pub(crate) fn two_digits(number: u64) -> u64 {
 #[derive(Clone, Copy)]
 #[repr(u64)]
 pub(crate) enum Substream {
-    /// Whether a member other than the stable ones loses its disk.
+    /// Whether a non-stable member loses its disk.
     Outsider = 1,
     /// Whether the plan is developed by a guided campaign, and how.
     Guidance,
@@ -24,9 +24,9 @@ pub(crate) enum Substream {
     Lie,
     /// Whether an old copy of a disk is restored, and how old it is.
     Copy,
-    /// Whether a whole log file rots.
+    /// Whether a whole log file is corrupted.
     Segment,
-    /// The settings that are at the end of their range.
+    /// Which settings get a boundary value.
     Limits,
     /// The number of watches.
     Watches,
@@ -36,7 +36,7 @@ pub(crate) enum Substream {
     Handovers,
     /// Whether several leaders are interrupted at one index.
     Contest,
-    /// Whether faults spare the stable members.
+    /// Whether faults are kept away from the stable members.
     Spared,
     /// Whether the configuration changes, and how.
     Changes,
@@ -50,7 +50,7 @@ pub(crate) enum Substream {
     Upgrades,
     /// Whether resources are limited, and how.
     Overload,
-    /// What lockers claim, and who observes them.
+    /// What the lockers (clients that run a recipe such as a lock) claim, and who observes them.
     Claims,
 }
 
@@ -72,7 +72,7 @@ impl Draw {
         draw
     }
 
-    /// From `low` to `high`, both inclusive.
+    /// A uniform number from `low` to `high`, both inclusive.
     pub(crate) fn range(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "an empty range {low}..={high}");
         low + ((u128::from(self.rng.next_u64()) * (u128::from(high - low) + 1)) >> 64) as u64
@@ -86,7 +86,8 @@ impl Draw {
         self.one_in(2)
     }
 
-    /// From `low` to `high`, log-uniform: every factor of two is equally likely. `low` must be positive.
+    /// A log-uniform number from `low` to `high`: every power-of-two interval is equally likely. `low` must be
+    /// positive.
     pub(crate) fn log(&mut self, low: u64, high: u64) -> u64 {
         if low >= high {
             return low;
@@ -109,7 +110,7 @@ impl Draw {
         &from[self.range(0, from.len() as u64 - 1) as usize]
     }
 
-    /// The target of a fault; often the leader, because that has the largest effect.
+    /// The target of a fault; often the leader, because a fault there has the largest effect.
     pub(crate) fn node(&mut self, nodes: u8) -> Target {
         if self.one_in(3) { Target::Leader } else { Target::Node(NodeId(self.range(0, u64::from(nodes) - 1) as u8)) }
     }

@@ -20,8 +20,8 @@ use crate::{
 };
 use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 
-/// Enables a leader lease, with the largest clock drift that it permits. That drift is often far worse than real
-/// hardware.
+/// Enables a leader lease whose clock error bound is just large enough for the scenario's clocks. Their drift is often
+/// far worse than that of real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
     let worst = if draw.coin() { draw.log(1_000, 100_000) as i32 } else { 100_000 };
     if draw.coin() {
@@ -48,9 +48,9 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// An attack on the lease. Each new leader gets a slow clock while all others run fast, and is later cut off. Clients
-/// continue on both sides: one reads from the old leader, and others write through the next one. Some of the peers
-/// restart at that moment and forget the leases they granted, while a member that has long heard nothing from the
-/// leader is waiting for their votes.
+/// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the peers
+/// restart at that moment and forget the leases they granted. Meanwhile a member that lost contact with the leader
+/// earlier is waiting for their votes.
 fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
     let timeout = cluster.options.election_timeout.0;
@@ -91,8 +91,8 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst: i32) {
     workload.think = (Span::ZERO, Span(two_digits(pace.max(10))));
 }
 
-/// Chooses the stable members, which heal for the liveness phase: all members, or a smallest set that contains a quorum
-/// of each phase.
+/// Chooses the stable members, whose faults end for the liveness phase: either all members, or a minimal set that
+/// contains a quorum of each phase.
 pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
     let within = Span::secs(30);
     let mut core = cluster.members();
@@ -239,8 +239,8 @@ fn mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
     }
 }
 
-/// Several leaders in a row fail in the middle of a broadcast, and come back later. Each may leave a different batch at
-/// the same index, held by few members. The rule of choosing the batch of the highest view exists for this case.
+/// Several leaders in a row fail in the middle of a broadcast, and come back later. Each can leave a different batch at
+/// the same index, held by few members. This is the case for which phase 1 must pick the batch of the highest view.
 pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let mut nth = 0;
@@ -266,7 +266,7 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A member other than the stable ones may lose its disk. It never votes again.
+/// Sometimes wipes the disk of a non-stable member. That member never votes again.
 pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     let outsiders: Vec<NodeId> = scenario.cluster.members().into_iter().filter(|node| !core.contains(node)).collect();
@@ -276,8 +276,8 @@ pub(super) fn wiped_outsider(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// The disk of one member may lie about syncs, once or twice, until a power loss. A member qualifies only if another
-/// member always has a copy of its data.
+/// Sometimes makes one member's disk lie about syncs until a power loss. This happens once or twice in the run. A
+/// member qualifies only if another member always has a copy of its data.
 pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let configuration = scenario.cluster.configuration().expect("made to be legal");
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -297,9 +297,10 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Copies a member's disk and restores the copy later. The restore happens either in the same incarnation, if other
-/// members hold everything that this member knows, or at least two incarnations later, when the others have seen the
-/// newer incarnations. In the second case the member is rejected, so it must not be a stable member.
+/// Copies a member's disk and restores the copy later. There are two cases. The restore can happen in the same
+/// incarnation, provided that other members hold everything that this member knows. Or it happens at least two
+/// incarnations later, when the others have seen the newer incarnations. In the second case they reject the member, so
+/// it must not be a stable member.
 pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (core, configuration) = (scenario.core(), scenario.cluster.configuration().expect("made to be legal"));
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -324,7 +325,7 @@ pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Adds more damage than the protocol promises to survive, on any member. The damage is detected soon after. The run
-/// then continues, so that any false data has a chance to be served.
+/// then continues, so that a member that would serve wrong data gets the chance to do so.
 pub(super) fn beyond(draw: &mut Draw, scenario: &mut Scenario) {
     (scenario.disk.beyond, scenario.liveness) = (true, Liveness::Off);
     for _ in 0..draw.range(2, 8) {
@@ -344,7 +345,8 @@ pub(super) fn beyond(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Every message of one kind arrives a second time, after about the time it takes to replace a leader, while leaders
-/// keep failing. A member that does not match replies with its requests would count such a copy for another request.
+/// keep failing. A member that does not match replies to its requests would mistake such a copy for the reply to
+/// another request.
 pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accepted, Chosen, Entries, HeartbeatAck, HighWater, PreVoteReply, Promise, Reject};
     let kind = *draw.pick(&[
@@ -375,7 +377,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Sometimes a whole log file rots shortly before its node restarts.
+/// Sometimes corrupts a whole log file shortly before its node restarts.
 pub(super) fn rotten_segment(draw: &mut Draw, scenario: &mut Scenario) {
     if !draw.one_in(8) {
         return;
@@ -392,7 +394,7 @@ pub(super) fn rotten_segment(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Damage is detected when a node starts, so a crash follows soon.
+/// Corrupts parts of a node's disk. A node detects damage only when it starts, so a crash follows soon.
 fn rot(draw: &mut Draw, scenario: &mut Scenario) {
     use Damage::{Bit, Misdirected, Unreadable, Whole, Zero};
     use RotPart::{Body, Identity, Slot, Snapshot};

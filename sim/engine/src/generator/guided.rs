@@ -1,10 +1,10 @@
 //! Guided generation of plans, as in coverage-guided fuzzing, with abstract cluster states as coverage.
 //!
 //! Like AFL, or Mallory for distributed systems (Meng et al. 2023): run a plan, keep it if it reached a new state,
-//! change one of the kept plans, and run again. Most changes add one more fault at a point where a state was new. This
-//! finds bugs that need several faults in sequence, such as a third leader that finds the leftovers of the second one,
-//! and pays off after some dozens of runs. Each seed of this kind is a complete small campaign, so its result depends
-//! only on the seed, however a sweep is split.
+//! change one of the kept plans, and run again. Most changes add one more fault at a point where the run reached a new
+//! state. This finds bugs that need several faults in sequence, such as a third leader that finds uncommitted entries
+//! of the second leader. Guidance pays off after a few dozen runs. Each guided seed is a complete small campaign, so
+//! its result depends only on the seed, however a sweep is split.
 
 use super::{
     draw::Draw,
@@ -22,9 +22,9 @@ const RUNS_MAX: usize = 96;
 const EVENTS_MAX: u64 = 400_000;
 /// Percentage of runs that start with new random faults instead of a kept plan.
 const FRESH_PLAN_PERCENT: u64 = 10;
-/// Number of runs that are kept as a base for changes: those that reached the most new states.
+/// Number of runs that are kept as a base for mutations. The runs kept are those that reached the most new states.
 const CORPUS_MAX: usize = 8;
-/// Maximum number of lines in a plan. When another one is added, the first is removed.
+/// Maximum number of lines in a plan. When a line is added to a full plan, the first line is removed.
 const LINES_MAX: usize = 8;
 
 /// A run that reached new states, and the points where it did.
@@ -71,7 +71,7 @@ fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &m
     last
 }
 
-/// A copy of one kept run with one change.
+/// A copy of one scenario from the corpus, with one mutation.
 fn mutate(draw: &mut Draw, corpus: &[CorpusEntry]) -> Scenario {
     let CorpusEntry { scenario, fresh } = draw.pick(corpus);
     let mut scenario = scenario.clone();

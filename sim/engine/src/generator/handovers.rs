@@ -9,8 +9,8 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Adds transfers in one of these circumstances. An unreachable old leader is most dangerous with leases, so clusters
-/// with leases get that case most often.
+/// Adds transfers in one of the circumstances that this module covers. An unreachable old leader is most dangerous with
+/// leases, so clusters with leases get that case most often.
 pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
     if scenario.cluster.nodes == 1 {
         return;
@@ -25,7 +25,7 @@ pub(super) fn handovers(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Adds an action, unless the run is over by then.
+/// Adds an action, unless the run ends before time `at`.
 fn at(scenario: &mut Scenario, at: u64, action: impl Into<Action>) {
     if at >= scenario.run.0 {
         return;
@@ -64,8 +64,8 @@ fn damaged_successor(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// The disks of some members take no writes, so that proposals stay open. These members still answer heartbeats, and
-/// the leader is asked to hand over.
+/// The disks of some members accept no writes, so that proposals cannot be chosen. These members still answer
+/// heartbeats, and the leader is asked to hand over.
 fn blocked_quorum(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let nodes = scenario.cluster.members();

@@ -31,7 +31,7 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
         cluster.window = cluster.window.min(64);
     }
     let options = &mut cluster.options;
-    // With the shortest queue, some clients would starve.
+    // With the smallest queue limits, some clients would starve.
     let pending = (usize::from(cluster.clients) * usize::from(workload.in_flight)).min(workload.ops as usize);
     options.queue_max = options.queue_max.max(pending / 64);
     options.reads_max = options.reads_max.max(pending / 64);
@@ -44,8 +44,8 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
 }
 
 /// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
-/// before the log is full, or the leader refuses all requests until that is done. A snapshot holds the keys and the
-/// history of changes, including those of locks and bank transfers. So this function runs after the lengths of the
+/// before the log is full, or the leader refuses all requests until the snapshot is done. A snapshot holds the keys and
+/// the history of changes, including those of locks and bank transfers. So this function runs after the lengths of the
 /// history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
@@ -64,8 +64,8 @@ mod tests {
         generator::{Profile, generate},
     };
 
-    /// Numeric settings that the tables of limits do not list: their boundary values depend on other settings, or are
-    /// drawn anyway.
+    /// Numeric settings that the tables of limits do not list: their boundary values depend on other settings, or the
+    /// generator already draws them.
     const UNLISTED_KEYS: &[&str] = &[
         "nodes",
         "spares",

@@ -7,8 +7,8 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Draws a partition. One time in eight it lasts until the liveness phase, and only the stable members are reconnected
-/// then. One time in four it recurs.
+/// Draws a partition. With probability 1/8 it lasts until the liveness phase, and only the stable members are
+/// reconnected then. Otherwise it recurs with probability 1/4.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     let lasting = lasting(draw, duration);
     let mut ends: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
@@ -47,8 +47,8 @@ fn lasting(draw: &mut Draw, duration: Span) -> FaultDuration {
     FaultDuration { time: Some(hold), flap: Some(Flap { times, gap }) }
 }
 
-/// Cuts all links except those of a ring. One time in three the ring is open (a chain), and one time in three it works
-/// in one direction only.
+/// Cuts all links except those of a ring. With probability 1/3 the ring is open (a chain). Independently, with
+/// probability 1/3, it works in one direction only.
 fn links_outside_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let (open, oneway) = (draw.one_in(3), draw.one_in(3));
     let last = ends.len() - 1;
@@ -57,7 +57,7 @@ fn links_outside_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endp
     pairs(ends).filter(|((one, _), (other, _))| !on(*one, *other)).map(|((_, from), (_, to))| (from, to)).collect()
 }
 
-/// A random set of single links, at least one.
+/// A random, non-empty set of directed links.
 fn any_links(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let sparse = draw.range(2, 5);
     let mut links = vec![(ends[0], ends[1])];
@@ -72,7 +72,7 @@ fn pairs(ends: &[Endpoint]) -> impl Iterator<Item = ((usize, Endpoint), (usize, 
     numbered().flat_map(move |from| numbered().filter(move |to| to.0 != from.0).map(move |to| (from, to)))
 }
 
-/// Clogs a few links, which may include those of clients, or all links to or from one member.
+/// Clogs a few links, or all links to or from one member. Client links can be clogged too.
 pub(crate) fn clog(draw: &mut Draw, cluster: &Cluster, duration: Span) -> Action {
     let lasting = lasting(draw, duration);
     let mut ends: Vec<Endpoint> = (0..cluster.nodes).map(|node| Endpoint::Node(NodeId(node))).collect();

@@ -1,11 +1,11 @@
 //! `generate(seed) -> Scenario`: random scenarios, by swarm testing (Groce et al. 2012).
 //!
-//! Each seed switches every kind of fault off with probability one half, so that some runs see a single kind at full
-//! strength and others see many together. Rates are log-uniform. Sizes and options favour tiny limits, at which
-//! bookkeeping breaks (window 1, batches of 1, segments of a few KiB).
+//! Each seed switches every kind of fault off with probability one half, so that some runs see many faults of a single
+//! kind and others see many kinds together. Rates are log-uniform. Sizes and options favour tiny limits, which tend to
+//! expose bookkeeping bugs (window 1, batches of 1, segments of a few KiB).
 //!
-//! The generator uses `rand_chacha` with one sequence for each seed. `--seed N` has the same meaning within one commit,
-//! and a scenario *file* has the same meaning for ever.
+//! The generator uses `rand_chacha` with one sequence for each seed. `--seed N` reproduces a scenario only within one
+//! git commit, whereas a scenario *file* keeps its meaning permanently.
 
 mod changes;
 mod cluster;
@@ -46,7 +46,7 @@ pub enum Profile {
     /// Every kind of fault, within the limits that the protocol promises to survive.
     #[default]
     Swarm,
-    /// Like swarm, with more damage than the protocol promises to survive. Everything served must still be true.
+    /// Like swarm, with more damage than the protocol promises to survive. Everything served must still be correct.
     Beyond,
     /// No faults; checks that a healthy cluster is fast and clean.
     Calm,
@@ -122,7 +122,8 @@ fn ordinary(draw: &mut Draw, seed: u64) -> Scenario {
     if substream.one_in(OVERLOAD_ONE_IN) { limited_resources(draw, &mut substream, seed) } else { swarm(draw, seed) }
 }
 
-/// Limited resources: for the whole run in a dedicated cluster, or temporarily in any cluster.
+/// A scenario with limited resources: either a cluster built for overload throughout the run, or an ordinary swarm
+/// scenario with a temporary burst.
 fn limited_resources(draw: &mut Draw, substream: &mut Draw, seed: u64) -> Scenario {
     if substream.coin() {
         return overloaded(draw, seed);
@@ -216,7 +217,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         targeted_faults(&mut substream, seed, &mut scenario);
     }
     if scenario.order != Order::Independent {
-        // The delays of the message order never end, so heartbeats alone would fill a shorter queue.
+        // The `order` directive delays messages for the whole run, so heartbeats alone would fill a shorter queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
     skip_restore_for_indexed_faults(&mut scenario);
@@ -296,7 +297,7 @@ fn losing_disks(seed: u64, scenario: &mut Scenario) {
     rotten_segment(&mut Draw::substream(seed, Substream::Segment), scenario);
 }
 
-/// Faults that together produce a certain situation. Each kind is drawn from a separate sequence. The rare faults come
+/// Faults that together produce a specific situation. Each kind is drawn from a separate sequence. The rare faults come
 /// last, because some of them exclude other faults.
 fn targeted_faults(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
@@ -319,9 +320,9 @@ fn targeted_faults(outsider: &mut Draw, seed: u64, scenario: &mut Scenario) {
     }
 }
 
-/// Half of all seeds plan changes of the configuration. Some of them have no leader in time, so just over a third of
-/// all seeds commit one to three changes. Changes are drawn last, because they must be compatible with the rest of the
-/// scenario.
+/// Half of all seeds plan changes of the configuration. Some of those runs have no leader when a change is requested,
+/// so just over a third of all seeds commit one to three changes. Changes are drawn last, because they must be
+/// compatible with the rest of the scenario.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
     // Slightly more than half, because most dedicated overload seeds have no change.
@@ -348,10 +349,10 @@ fn damage(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
     }
 }
 
-/// Extends client timeouts. A client that retries before an answer can reach it achieves nothing even in a healthy
-/// cluster. An attempt must last at least twice as long as a request, a round with a few syncs, and the answer may
-/// take. In a narrow window the clients wait for each other, so an operation and a session must last until every client
-/// has been served, including a keep-alive for each operation.
+/// Extends client timeouts. A client that retries before an answer can reach it makes no progress, even in a healthy
+/// cluster. So an attempt must last at least twice the worst-case time for the request, a replication round with a few
+/// syncs, and the answer. In a narrow window the clients wait for each other. So the operation deadline and the session
+/// TTL must be long enough for every client to be served, including one keep-alive per operation.
 fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
     let Scenario { network, client_network, disk, cluster, order, .. } = scenario;
     let options = &cluster.options;
@@ -362,7 +363,7 @@ fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
     let turns = (2 * u64::from(cluster.clients)).div_ceil(cluster.window * batch);
     cluster.client_retry = cluster.client_retry.max(Span(once * 2));
     cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(once * (1 + turns)));
-    // If the leader is not a stable member, its links may stay slow for ever.
+    // If the leader is not a stable member, its links can stay slow permanently.
     let least = if slow { Span::secs(2) } else { Span::ZERO };
     cluster.session_ttl = cluster.session_ttl.max(Span(once * (1 + turns) * 2)).max(least);
 }
@@ -458,7 +459,7 @@ pub(super) mod tests {
         assert_eq!(sum.get(RotRefused), 0, "no damage is forbidden");
     }
 
-    /// Settings and actions that a range of seeds must contain.
+    /// Settings and actions that must appear in the scenarios of a range of seeds.
     const WORDS: &[&str] = &[
         "quorum=non-strict-majority",
         "quorum=all-in",

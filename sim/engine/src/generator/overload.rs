@@ -1,7 +1,7 @@
 //! Finite resources, and load that exceeds them.
 //!
 //! Sizes are scaled down, so that these seeds cost about as much as others: the bottleneck moves 48 to 128 KiB in an
-//! election timeout, and one value takes up to half of that.
+//! election timeout, and one value is up to half of that amount.
 
 use super::{
     cluster::{cluster, links},
@@ -36,7 +36,7 @@ impl Scale {
         two_digits(self.capacity * 1_000_000_000 / self.timeout.0)
     }
 
-    /// A load that the bottleneck needs `timeouts` election timeouts to process.
+    /// A load whose processing takes the bottleneck `timeouts` election timeouts.
     fn load(self, timeouts: u64, over: Span) -> Action {
         let writes = (self.capacity * timeouts / self.value) as u32;
         Load { writes: Writes { writes, value: self.value as u32, over } }.into()
@@ -70,8 +70,8 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     }
     resources(draw, scale, &mut scenario);
     if scenario.cluster.options.participant == Participant::Forward {
-        // With larger values, a leader has only one in flight. Its link then idles while the acceptance waits behind
-        // forwarded writes, and goodput falls to a third.
+        // With larger values, a leader has only one value in flight. Its link then idles while the acceptance waits
+        // behind forwarded writes, and goodput falls to a third.
         scale.value = scale.value.min(two_digits(scale.capacity / 3));
     }
     let begin = timeout.times(draw.range(5, 6));
@@ -124,7 +124,7 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
     cluster
 }
 
-/// Links or disks are the bottleneck. The other resources are often limited too.
+/// Makes either the links or the disks the bottleneck. The other resources are often limited too.
 fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     let rate = scale.rate();
     let mut wider = |least| if draw.coin() { rate * draw.log(least, 4 * least) } else { 0 };
@@ -137,7 +137,7 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     scenario.network.buffer = two_digits(scale.capacity * 16);
 }
 
-/// May add one fault in the middle of the load.
+/// Sometimes adds one fault in the middle of the load.
 fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
     let (power, duration) = (Power(draw.coin()), Span(draw.log_time(timeout.0, timeout.0 * 8)));
@@ -173,7 +173,7 @@ fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
     super::extend_timeouts(scenario, kinds.slow || kinds.order);
 }
 
-/// Adds a burst of large values to any scenario, and narrows the links or disks of some members meanwhile.
+/// Adds a burst of large values to any scenario, and throttles the links or disks of some members during the burst.
 pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
     let scale = Scale::draw(draw, timeout);

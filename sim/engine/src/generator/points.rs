@@ -1,9 +1,10 @@
 //! Faults at protocol events that a dry run has shown to occur.
 //!
-//! Most bugs need only few faults, each at the right point (PCT: Burckhardt et al. 2010, where each fault hits the
-//! right point with a probability of one over the number of points). Faults at random times mostly hit the periods that
-//! take long, not the steps of the protocol. Therefore the scenario runs once without a plan, each protocol event in it
-//! is a point, and a few points are drawn with equal probability. The final run is identical up to the first of them.
+//! Most bugs need only a few faults, each at the right point (PCT: Burckhardt et al. 2010, where each fault hits the
+//! right point with a probability of one over the number of points). Faults at random times mostly hit the long waits
+//! between the steps of the protocol, not the steps themselves. Therefore the scenario runs once without a plan. Each
+//! protocol event in that dry run is a point, and a few points are drawn with equal probability. The final run is
+//! identical to the dry run up to the first drawn point.
 
 use super::draw::Draw;
 use crate::{
@@ -61,7 +62,7 @@ pub(super) fn line(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: 
     Line { condition: Condition::Event(trigger), action: fault(draw, scenario) }
 }
 
-/// A fault of the node at which the event happens. Its duration is on the scale of an election.
+/// A fault of the node at which the event happens. Its duration is on the scale of an election timeout.
 fn fault(draw: &mut Draw, scenario: &Scenario) -> Action {
     let timeout = scenario.cluster.options.election_timeout.0;
     let duration = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));

@@ -16,7 +16,8 @@ use iosdb_core::{Index, NodeId, Participant, Span, Time};
 /// A client timeout that is longer than any run.
 const LONG_TIMEOUT: Span = Span::secs(60);
 
-/// Whether the clients never retry a request. If so, no fault that loses a request or a connection may be added.
+/// Whether the clients never retry a request. If so, the generator must not add a fault that loses a request or a
+/// connection.
 pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
     scenario.cluster.client_retry == LONG_TIMEOUT
 }
@@ -41,8 +42,8 @@ fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay
     Condition::Event(Trigger { who, event, index, view: None, peer: None, nth, before: false, delay })
 }
 
-/// Several times a member loses its newest records including their ids and restarts at once. Before it has learned them
-/// again, other members read or need its promise, because the leader is lost too.
+/// Several times, a member loses its newest records, including their id slots, and restarts immediately. Before it has
+/// repaired them, other members need its answer for a read, or need its promise because the leader has failed too.
 fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -79,8 +80,8 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Every reply of one kind arrives a second time, when its receiver may have restarted and numbers its requests from
-/// the beginning. Requests are slow, so that a request is in flight at that time.
+/// Every reply of one kind arrives a second time, by which time its receiver might have restarted and reset its request
+/// numbers. Requests are delayed, so that a new request is in flight when the stale reply arrives.
 fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -121,9 +122,9 @@ fn read_at_participants(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.workload.reads = Percent(*draw.pick(&[30, 50, 90]));
 }
 
-/// One member receives the messages of leaders late, and all others on time. It keeps forwarding to a deposed leader,
-/// and learns the next leader's decisions from its peers. If it is a stable member, it blocks every leader, so liveness
-/// is not checked in that case.
+/// One member receives the messages of leaders late, and all other messages on time. It keeps forwarding to a deposed
+/// leader, and learns the next leader's decisions from its peers. If it is a stable member, it blocks every leader, so
+/// liveness is not checked in that case.
 fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Accept, Chosen, Heartbeat, Prepare};
     let timeout = scenario.cluster.options.election_timeout.0;
@@ -140,8 +141,8 @@ fn late_leader_messages(draw: &mut Draw, scenario: &mut Scenario) {
     interrupted_leaders(draw, scenario);
 }
 
-/// Members other than the stable ones crash permanently right after sending `Prepare`. A member that has promised times
-/// out and must find another leader.
+/// Non-stable members crash permanently right after sending `Prepare`. A member that has promised the abandoned view
+/// times out and must find another leader.
 fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     for node in scenario.cluster.members().into_iter().filter(|node| !core.contains(node)) {
@@ -155,7 +156,7 @@ fn abandoned_candidacies(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// The member with the highest id is cut off when it is a candidate for the first view, and comes back much later. Its
 /// promise is above the leader's view. So the leader moves to a higher view, after many heartbeat rounds and while
-/// reads wait.
+/// reads are pending.
 fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     long_timeouts(draw, scenario);
     let timeout = scenario.cluster.options.election_timeout;
@@ -175,7 +176,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Makes clients never time out, on connections that lose nothing, so every accepted request must be answered in the
-/// end. Therefore no fault may prevent connections to a member, and clients start after the cluster has been
+/// end. Therefore faults that prevent connections to a member are removed, and clients start after the cluster has been
 /// bootstrapped. Each client stops reading responses once, just when the leader starts to confirm a read.
 fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
@@ -264,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn candidates_outside_the_core_crash_permanently() {
+    fn non_stable_candidates_crash_permanently() {
         let (scenarios, _) = run_seeds(abandoned_candidacies);
         let forever =
             |line: &Line| matches!(line.action, Action::Crash(Crash { node: Target::It, restart_after: None, .. }));

@@ -1,8 +1,8 @@
 //! Disk damage that moves from member to member, so that the cluster must rely on repaired copies.
 //!
-//! A single damaged member tests little of its repair: the others keep intact copies of everything, so nobody ever asks
-//! for the repaired copies. Here the next member is hit as soon as the fault budget allows: when the previous member
-//! reports a complete log. Meanwhile another member is cut off and never gets the batches.
+//! A single damaged member hardly tests the repair: the others keep intact copies of everything, so nobody ever asks
+//! for the repaired copies. Here the next member is damaged as soon as the fault budget allows: when the previous
+//! member reports a complete log. Meanwhile another member is cut off and never gets the batches.
 
 use super::draw::Draw;
 use crate::scenario::{
@@ -51,7 +51,7 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// With eager seals: a record rots as soon as the member has acknowledged it, and a crash follows at once.
+/// With eager seals: a record is corrupted as soon as the member has acknowledged it, and a crash follows at once.
 fn damage_after_acknowledgement(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.cluster.options.journal.seal = Seal::Eager;
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);

@@ -37,8 +37,8 @@ fn crashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// A crash, or another way to stop a leader or a member. One time in eight the node stays down until the liveness
-/// phase, or for ever if it is not a stable member.
+/// A crash, or another way to stop a leader or a member. With probability 1/8 the node stays down until the liveness
+/// phase, or permanently if it is not a stable member.
 fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
     let duration = if draw.one_in(8) { None } else { Some(duration) };
@@ -100,7 +100,7 @@ fn skews(random: &mut RandomFaults<'_>) {
     });
 }
 
-/// Any of the three faults of clients.
+/// Pauses, disconnects or crashes clients.
 fn client_faults(random: &mut RandomFaults<'_>) {
     random.some(random.kinds.clients, 4, |draw, cluster, duration| {
         let client = ClientId(draw.range(0, u64::from(cluster.clients) - 1) as u8);
@@ -112,8 +112,8 @@ fn client_faults(random: &mut RandomFaults<'_>) {
     });
 }
 
-/// Jumps forward, jumps backward (time stands still), recurring jumps, and pauses after which the clock has
-/// advanced much further than the pause took.
+/// Adds clock faults: forward jumps, backward jumps (the node's time then stands still), recurring jumps, and pauses
+/// after which the clock has advanced much further than the pause took.
 fn clock_jumps(random: &mut RandomFaults<'_>) {
     if !random.kinds.clock_jumps {
         return;

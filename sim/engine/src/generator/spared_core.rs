@@ -1,4 +1,5 @@
-//! Faults that spare the stable members, so that their service can be checked while the faults last.
+//! Faults that spare the stable members, so that the oracles can check that those members keep serving clients during
+//! the faults.
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
 //! protocol. Here the faults spare the stable members after a quarter of the run. Lasting effects of the earlier
@@ -60,7 +61,7 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// A set of members whose removal leaves a quorum of each phase.
+/// A set of members that can all fail, because the remaining members contain a quorum of each phase.
 fn outsiders(draw: &mut Draw, scenario: &Scenario) -> NodeSet {
     let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
     let quorums = configuration.quorums();
@@ -81,7 +82,7 @@ mod tests {
     use crate::{coverage::Mark, generator::tests::check_situations};
 
     #[test]
-    fn the_core_serves_while_others_fail() {
+    fn stable_members_serve_while_others_fail() {
         check_situations(spared_core, &[(Mark::ServedBesideFaults, 12)]);
     }
 }

@@ -1,6 +1,6 @@
 //! The configuration of each epoch, derived from the chosen changes, independently of the code in `core/`.
 //!
-//! The ghost sees a change when an operator asks for it, and recognises its batch by the digest.
+//! The ghost sees a change when an operator requests it, and later recognises the change's batch by its digest.
 
 use super::{Finding, quorum::Quorums};
 use crate::oracle::Oracle;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// Every epoch that has begun, or is certain to begin.
 #[derive(Clone, Debug)]
 pub struct Epochs {
-    /// One for each epoch, from epoch 0 on.
+    /// One range per epoch, starting at epoch 0.
     ranges: Vec<EpochRange>,
     /// The changes that operators have asked for.
     requested: BTreeMap<Digest, (Change, Configuration)>,
@@ -44,7 +44,7 @@ impl Epochs {
         Self { ranges: vec![EpochRange::new(Index(1), genesis, Vec::new())], requested: BTreeMap::new() }
     }
 
-    /// An operator asks for a change.
+    /// Records a change that an operator has requested.
     pub fn on_change_requested(&mut self, change: &Change) {
         if let Ok(configuration) = Configuration::new(change.draft.clone()) {
             self.requested.insert(Batch::change(change).digest(), (change.clone(), configuration));

@@ -12,11 +12,11 @@ use iosdb_core::{Configuration, Digest, Index, NodeId, NodeSet, Time, View, WIND
 #[derive(Clone, Debug)]
 pub struct Log {
     epochs: Epochs,
-    /// The cluster began with the state after this index. Zero for an empty state.
+    /// The last index covered by the cluster's initial state. Zero if that state is empty.
     base: Index,
     /// The result of executing the log up to `base`; `None` if `base` is zero.
     base_outcome: Option<Outcome>,
-    /// The indexes above the base.
+    /// One slot per index above the base.
     slots: Vec<Slot>,
     /// Everything up to this index is chosen.
     prefix: Index,
@@ -33,7 +33,7 @@ struct Slot {
     first_proposed: Vec<(Digest, Time)>,
     /// The first client batch sent for this index.
     client_batch: Option<Digest>,
-    /// The result of executing the batch, as the first member computed it.
+    /// The result of executing the batch, as computed by the first member that executed it.
     outcome: Option<Outcome>,
 }
 
@@ -71,7 +71,7 @@ impl Log {
         Self { epochs, base: Index::ZERO, base_outcome: None, slots: Vec::new(), prefix: Index::ZERO }
     }
 
-    /// The cluster begins with the state of a backup, as if everything up to `base` were chosen and executed.
+    /// Records that the cluster starts from a backup, as if everything up to `base` were chosen and executed.
     pub fn begin(&mut self, base: Index, outcome: Outcome) {
         (self.base, self.base_outcome, self.prefix) = (base, Some(outcome), base);
     }
@@ -183,12 +183,12 @@ impl Log {
         Ok(())
     }
 
-    /// A message shows that `view` proposed this batch at this index.
+    /// Records the evidence from a message that `view` proposed this batch at this index.
     pub fn record_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
         self.proposal(view, index, digest).map(|_| ())
     }
 
-    /// Checks that a client batch sent for `index` is the only one ever sent for it.
+    /// Checks that no other client batch was ever sent for `index`.
     pub fn record_client_batch(&mut self, index: Index, digest: Digest) -> Result<(), Finding> {
         let first = *self.slot_mut(index)?.client_batch.get_or_insert(digest);
         if first == digest {
@@ -322,7 +322,7 @@ impl Log {
         Ok(&mut self.slots[position])
     }
 
-    /// The vector position of an index. The base and everything below it map to a position that does not exist.
+    /// The position of an index in `slots`. The base and everything below it map to a position that does not exist.
     fn position(&self, index: Index) -> usize {
         usize::try_from(index.0.wrapping_sub(self.base.0 + 1)).unwrap_or(usize::MAX)
     }

@@ -1,5 +1,5 @@
-//! Members that have lost data: records that recovery could not identify, or the state in a snapshot. Checks that they
-//! do not rely on the lost data.
+//! Tracks members that have lost data, and checks that they do not rely on it. The lost data is either log records that
+//! recovery could not identify, or the state in a snapshot.
 //!
 //! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
 //! index, and must report the loss in every promise. This lasts until all indexes at which it may have accepted a batch
@@ -26,8 +26,7 @@ impl Losses {
 }
 
 impl Ghost {
-    /// Records the start of a member. `loss` is true if the member reports that it lost records that it cannot
-    /// identify.
+    /// Records the start of a member. `loss` is true if the member reports a loss of unidentifiable records.
     pub(super) fn on_start(&mut self, node: NodeId, loss: bool) {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);
@@ -38,7 +37,8 @@ impl Ghost {
         }
     }
 
-    /// A member cannot read its snapshot, which ends at `index`, either at its start or when a peer requests it.
+    /// Records that a member cannot read its snapshot, which ends at `index`. The member notices this at startup, or
+    /// when a peer requests the snapshot.
     pub(super) fn on_snapshot_lost(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
         if self.member(node).volatile.applied < index {
             self.losses.stateless.insert(node, index);
@@ -46,7 +46,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a member with an incomplete log may consider it complete again.
+    /// Checks that a member with an incomplete log is right to consider the log complete again.
     pub(super) fn check_log_repaired(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Recovery);
         let (last, prefix) = (self.losses.incomplete.remove(&node).unwrap_or(Index::ZERO), self.log.prefix());

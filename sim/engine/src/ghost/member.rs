@@ -17,7 +17,7 @@ pub struct MemberModel {
     /// The highest promise that was ever durable. A lying disk may have lost it, but the candidate that received the
     /// promise still relies on it.
     pub promised_ever: View,
-    /// The highest durable promise of one of the member's own views.
+    /// The highest durable promise for a view that the member itself owns.
     pub own_view_promised: View,
     /// The highest durable incarnation.
     pub incarnation: Incarnation,
@@ -27,9 +27,9 @@ pub struct MemberModel {
     pub recorded: Index,
     /// The highest index of a durable acceptance.
     pub accepted: Index,
-    /// The disk id that it has announced.
+    /// The disk id that the member has announced.
     pub nonce: Option<DiskNonce>,
-    /// Whether that disk has joined the running cluster. Such a disk votes only once a change of the configuration
+    /// Whether that disk joined an already running cluster. Such a disk votes only once a change of the configuration
     /// names it.
     pub joined: bool,
     /// The highest view whose promise is implied by a message that the member has sent. From then on the member must
@@ -39,9 +39,10 @@ pub struct MemberModel {
     pub high_water_sent: BTreeMap<(NodeId, Epoch), u64>,
     /// For each leader: the view of the latest heartbeat acknowledgement, and the event at which it was sent.
     pub followed: BTreeMap<NodeId, (View, u64)>,
-    /// The highest number of a request to a peer, in any incarnation of this disk.
+    /// The highest request number sent to a peer by any incarnation on this disk.
     request_number: u64,
-    /// The highest such number of the disks that this disk has replaced. Responses to their requests may still arrive.
+    /// The highest request number used by the disks that this disk has replaced. Responses to their requests may still
+    /// arrive.
     inherited_request_number: Option<u64>,
     /// The index of the state that the cluster began with.
     base: Index,
@@ -52,7 +53,7 @@ pub struct MemberModel {
     pub volatile: Volatile,
 }
 
-/// State that lasts from one start to the next.
+/// The state of one incarnation. It is reset at each start.
 #[derive(Clone, Debug, Default)]
 pub struct Volatile {
     /// The number of starts; zero before the first.
@@ -60,19 +61,19 @@ pub struct Volatile {
     /// The promise held in memory.
     pub promised: Option<View>,
     /// The promises of this incarnation with the event at which each was made, starting with the one found on disk. A
-    /// promise waits for its own sync and may be sent long after the next promise was made. It need not report records
-    /// that became durable after it was made.
+    /// promise is sent only after its sync, which can be long after the next promise was made. A promise need not
+    /// report records that became durable after it was made.
     promises: Vec<(View, u64)>,
     /// The index up to which everything was executed.
     pub applied: Index,
     /// The last executed request: index and position.
     pub executed: (Index, u32),
-    /// The last view that it led.
+    /// The last view that the member led.
     pub led: Option<View>,
-    /// The event at which it last relied on a lease.
+    /// The event at which the member last relied on a lease.
     pub leased: Option<u64>,
     /// Reads that arrived before this event were confirmed in an earlier view that the member led. Their answers may be
-    /// sent late, because they wait until their clients have read other answers.
+    /// sent late, because an answer waits until its client has read earlier answers.
     pub confirmed: u64,
     /// All reads that arrived before this event are covered by the latest read index from a leader.
     pub read_index_received: u64,
@@ -85,11 +86,11 @@ pub struct Volatile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PendingRead {
     pub mode: ReadMode,
-    /// The event of its arrival.
+    /// The event at which the read arrived.
     pub at: u64,
     /// The highest index that any member had executed.
     pub executed: Index,
-    /// The epoch of the member that it arrived at.
+    /// The epoch of the member that received the read.
     pub epoch: Epoch,
     /// The highest index that this member had accepted; zero if its log was incomplete.
     pub accepted: Index,
@@ -102,13 +103,14 @@ impl Volatile {
         later.map_or(0, |(_, event)| *event)
     }
 
-    /// A read arrives.
+    /// Records the arrival of a read.
     pub fn add_read(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
         self.reads.insert((connection, tag, read.at), read);
     }
 
-    /// A read is refused. This removes its latest copy, because an earlier one may still be answered. If the copies
-    /// have different modes, it is unknown which one was refused, and nothing is removed.
+    /// Records the refusal of a read. If the client has retried the read, the latest copy is removed, because an
+    /// earlier copy may still be answered. If the copies have different modes, it is unknown which one was refused, and
+    /// nothing is removed.
     pub fn refuse(&mut self, connection: ConnectionId, tag: u64) {
         let waiting = self.pending_reads(connection, tag);
         if let Some(last) = waiting.last().filter(|last| waiting.iter().all(|read| read.mode == last.mode)) {
@@ -122,7 +124,7 @@ impl Volatile {
         self.reads.range(range).map(|(_, read)| *read).collect()
     }
 
-    /// A read is answered.
+    /// Removes a read that has been answered.
     pub fn answer(&mut self, connection: ConnectionId, tag: u64, read: PendingRead) {
         self.reads.remove(&(connection, tag, read.at));
     }
@@ -132,9 +134,9 @@ impl Volatile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportedEntry {
     pub index: Index,
-    /// The batch it holds and the view of its acceptance.
+    /// The batch that the node holds, and the view in which the node accepted it.
     pub accepted: Option<(View, Digest)>,
-    /// Whether it knows that the batch is committed.
+    /// Whether the node knows that the batch is committed.
     pub committed: bool,
     /// A newer record of which only the id is readable.
     pub unknown: Option<Unknown>,
@@ -167,7 +169,7 @@ impl MemberModel {
         }
     }
 
-    /// The member begins with a durable snapshot of this index.
+    /// Records that the member starts with a durable snapshot at index `base`.
     pub fn begin(&mut self, base: Index) {
         (self.base, self.snapshot) = (base, base);
     }
@@ -188,8 +190,8 @@ impl MemberModel {
         }
     }
 
-    /// Records the number of a request whose response carries only this number and an incarnation. Each disk counts its
-    /// incarnations from the start, so the number must be above all numbers that earlier disks used.
+    /// Records the number of a request whose response carries only this number and an incarnation. Incarnation numbers
+    /// start over on each new disk, so the number must be above all numbers that earlier disks used.
     pub fn record_request_number(&mut self, number: u64) -> Result<(), Finding> {
         self.request_number = self.request_number.max(number);
         match self.inherited_request_number.filter(|highest| number <= *highest) {
@@ -205,7 +207,7 @@ impl MemberModel {
         self.node
     }
 
-    /// The identity record became durable.
+    /// Records that an identity record became durable.
     pub fn identify(&mut self, promised: View, incarnation: Incarnation) {
         self.promised = self.promised.max(promised);
         self.promised_ever = self.promised_ever.max(promised);
@@ -222,7 +224,7 @@ impl MemberModel {
         (self.accepted, self.promise_sent, self.committed) = (accepted, promise_sent, committed);
     }
 
-    /// A commit record became durable. The log has already checked the index and the batch.
+    /// Records that a commit record became durable. The ghost's log has already checked the index and the batch.
     pub fn commit(&mut self, index: Index, digest: Digest, event: u64) {
         let slot = usize::try_from(index.0 - self.base.0 - 1).expect("the log bounds indexes");
         if self.committed.len() <= slot {
@@ -231,7 +233,7 @@ impl MemberModel {
         self.committed[slot].get_or_insert((digest, event));
     }
 
-    /// The batch that it has durably recorded as committed.
+    /// The batch that the member has durably recorded as committed.
     pub fn committed(&self, index: Index) -> Option<Digest> {
         self.committed_by(index, u64::MAX)
     }
@@ -243,7 +245,7 @@ impl MemberModel {
         (since <= event).then_some(digest)
     }
 
-    /// A new incarnation begins.
+    /// Records the start of a new incarnation, and checks its promise and number against the durable ones.
     pub fn open(&mut self, promised: View, incarnation: Incarnation, event: u64) -> Result<(), Finding> {
         let node = self.node;
         let number = self.volatile.number + 1;
@@ -263,7 +265,7 @@ impl MemberModel {
         Ok(())
     }
 
-    /// The member makes a promise in memory.
+    /// Records a promise made in memory, and checks that it is not below the previous one.
     pub fn promise(&mut self, view: View, event: u64) -> Result<(), Finding> {
         match self.volatile.promised {
             Some(higher) if view < higher => {
@@ -393,7 +395,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loss_excuses_a_missing_commit_but_not_a_missing_vote() {
+    fn loss_excuses_a_missing_commit_but_not_a_missing_acceptance() {
         let view = |round| View { round, node: NodeId(0) };
         let (this, other) = (Digest(1), Digest(2));
         let held = DurableEntry { accepted: Some((view(2), this)), committed: Some(this) };

@@ -12,7 +12,7 @@ use iosdb_core::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Bytes before the commands of a client batch.
+/// The size in bytes of the header before the commands of a client batch.
 const BATCH_HEAD: usize = 13;
 
 /// Higher than every view.
@@ -150,13 +150,13 @@ impl Ghost {
         self.member(node).record_request_number(number)
     }
 
-    /// Checks a snapshot that a node offers, or of which it sends a part.
+    /// Checks a snapshot when a node offers it or sends a chunk of it.
     fn check_snapshot_offer(&mut self, node: NodeId, seal: &SnapshotSeal) -> Result<(), Finding> {
         self.check_snapshot_durable(node, "offers", seal.index)?;
         self.check_state_hash(node, "offers", seal.index, seal.state_hash)
     }
 
-    /// A node acknowledges a heartbeat.
+    /// Checks and records a node's acknowledgement of a heartbeat.
     fn check_heartbeat_ack(
         &mut self,
         node: NodeId,
@@ -174,7 +174,7 @@ impl Ghost {
         self.check_promise_durable(node, view, "HeartbeatAck")
     }
 
-    /// A node sends a batch to be accepted.
+    /// Checks and records a batch that a node sends for acceptance.
     fn check_proposed_batch(&mut self, node: NodeId, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
         self.check_batch_size(node, batch)?;
         self.checks.count(Oracle::Proposal);
@@ -251,7 +251,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks the last index of its log that a node reports for a quorum read.
+    /// Checks the last log index that a node reports for a quorum read.
     fn check_high_water(
         &mut self,
         node: NodeId,
@@ -401,7 +401,7 @@ impl Ghost {
         for epoch in (read.epoch.0..=self.promised(node).epoch().0).map(Epoch) {
             let epoch_range = self.log.epochs().of(epoch)?;
             // A reader that holds the last entry of an epoch waits for the end of that epoch. The next epoch may be
-            // active by then, so a quorum of this one proves nothing.
+            // active by then, so a quorum of the old epoch proves nothing.
             if epoch_range.last.is_some_and(|last| read.accepted >= last) {
                 continue;
             }

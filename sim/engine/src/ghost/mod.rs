@@ -78,10 +78,11 @@ pub struct Ghost {
     jumped: Span,
     log: Log,
     members: Vec<MemberModel>,
-    /// Members whose disk may go back to an earlier state, each with that state. Such a disk lies about syncs or has
-    /// been copied.
+    /// Members whose disk might roll back to an earlier state, each with that state. Such a disk lies about syncs or
+    /// has been copied.
     rollback_points: Vec<(MemberModel, Log)>,
-    /// Members that run on an old copy of their disk, which their peers reject. Their state and messages are ignored.
+    /// Members that their peers reject because they run on an old copy of their disk. The ghost ignores their state and
+    /// messages.
     rejected: NodeSet,
     /// For each view that had a leader: the incarnation in which the leader led it.
     led: BTreeMap<View, u64>,
@@ -92,7 +93,7 @@ pub struct Ghost {
     executed: Index,
     stamps: Stamps,
     losses: Losses,
-    /// The forwarded changes that a leader has answered: the follower, and its nonce.
+    /// The forwarded changes that a leader has answered, each identified by the follower and its nonce.
     answered_changes: BTreeSet<(NodeId, (Incarnation, u64))>,
     /// The number of observed events. It serves as a logical clock that orders events.
     events: u64,
@@ -129,21 +130,22 @@ impl Ghost {
         }
     }
 
-    /// The cluster begins with the state of a backup, which every member has in a durable snapshot.
+    /// Records that the cluster starts from a backup, which every member has in a durable snapshot.
     pub fn begin(&mut self, base: Index, log_time: Time, state_hash: u64) {
         self.log.begin(base, Outcome { digest: Batch::noop().digest(), log_time, state_hash });
         self.members.iter_mut().for_each(|member| member.begin(base));
         self.executed = base;
     }
 
-    /// A member has executed the start of a restored cluster. Returns whether it is the first member to do so.
+    /// Records that a member has executed the entry that starts a restored cluster. Returns whether it is the first
+    /// member to do so.
     pub fn start(&mut self, index: Index, first: u64) -> bool {
         let is_first = self.stamps.start.is_none();
         self.stamps.start.get_or_insert((index, first));
         is_first
     }
 
-    /// A node's clock jumps forward, which may advance log time.
+    /// Records a forward jump of a node's clock, which may advance log time.
     pub fn jumped(&mut self, by: Span) {
         self.jumped = self.jumped + by;
     }
@@ -185,7 +187,7 @@ impl Ghost {
         has_voted && self.votes(node, self.last_epoch()) == Ok(false)
     }
 
-    /// A member stops because it has no vote in `epoch`.
+    /// Checks a member that stops because it has no vote in `epoch`.
     pub fn leaves(&mut self, now: Time, node: NodeId, epoch: Epoch) {
         let result = self.check_removal(node, epoch);
         self.check(now, result);
@@ -225,8 +227,8 @@ impl Ghost {
         member.promised > View::ZERO && member.incarnation == incarnation
     }
 
-    /// Remembers the state of a member whose disk may go back to this moment, because it starts to lie or is copied.
-    /// Until a rollback happens, the ghost treats all reported syncs as durable.
+    /// Saves the current state of a member whose disk might later roll back to it, because the disk starts to lie about
+    /// syncs or is copied. Until a rollback happens, the ghost treats all reported syncs as durable.
     pub fn save_rollback_point(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
         self.rollback_points.push((self.members[usize::from(node.0)].clone(), self.log.clone()));
@@ -248,7 +250,7 @@ impl Ghost {
         }
     }
 
-    /// An empty disk replaces this member's disk. Messages that the old disk has sent still count.
+    /// Records that an empty disk replaces this member's disk. Messages that the old disk has sent still count.
     pub fn joins(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
         self.rejected.remove(node);
@@ -262,7 +264,7 @@ impl Ghost {
         self.members[usize::from(node.0)].joined
     }
 
-    /// From now on a member runs on an old copy that its peers reject.
+    /// Records that a member now runs on an old copy of its disk, so that its peers reject it.
     pub fn mark_rejected(&mut self, node: NodeId) {
         self.rejected.insert(node);
     }
@@ -283,7 +285,7 @@ impl Ghost {
         order
     }
 
-    /// A sync that covers `fact` has succeeded, whether or not the node has been notified.
+    /// Called when a sync that covers `fact` has succeeded, whether or not the node has been notified.
     pub fn durable(&mut self, now: Time, node: NodeId, fact: &Fact) {
         if self.rejected.contains(node) {
             return;
@@ -310,13 +312,14 @@ impl Ghost {
                 self.check_commit_index(node, "records", index)
             }
             Fact::Snapshot(seal) => self.check_snapshot(node, seal),
-            // Slot records only repeat what the bodies say, and notes about lost records do not prove an acceptance.
+            // Slot records only repeat what the record bodies say, and notes about lost records do not prove an
+            // acceptance.
             Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
         };
         self.check(now, result);
     }
 
-    /// A node was started and has read its disk. Called before its trace events.
+    /// Checks what a starting node has recovered from its disk. Called before the node's trace events.
     pub fn restarted(&mut self, now: Time, node: NodeId, recovered: &Recovered) {
         if self.rejected.contains(node) {
             return;
@@ -329,8 +332,8 @@ impl Ghost {
             unknown: entry.unknown,
             certain: entry.certain,
         });
-        // The seal may exist only in the page cache, but the blocks that it refers to were durable before it was
-        // written.
+        // The snapshot's seal might not be durable yet and exist only in the page cache, but the blocks that it refers
+        // to were durable before it was written.
         let result = match recovered.snapshot {
             Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
             None => self.check_snapshot_durable(node, "recovers", recovered.base),
@@ -344,7 +347,7 @@ impl Ghost {
         self.check(now, result);
     }
 
-    /// A message leaves a node. Called once for a broadcast.
+    /// Checks a message that a node sends. A broadcast causes only one call.
     pub fn sent(&mut self, now: Time, node: NodeId, to: NodeSet, message: &PeerMessage) {
         if self.rejected.contains(node) {
             return;
@@ -354,7 +357,7 @@ impl Ghost {
         self.check(now, result);
     }
 
-    /// A node receives a client's request.
+    /// Records a client request that a node receives.
     pub fn received_request(&mut self, node: NodeId, connection: ConnectionId, request: &ClientRequest) {
         if self.rejected.contains(node) {
             return;
@@ -373,7 +376,7 @@ impl Ghost {
         self.member(node).volatile.add_read(connection, tag, read);
     }
 
-    /// A reply leaves a node.
+    /// Checks a reply that a node sends to a client.
     pub fn replied(&mut self, now: Time, node: NodeId, connection: ConnectionId, response: &ClientResponse) {
         if self.rejected.contains(node) {
             return;
@@ -382,7 +385,7 @@ impl Ghost {
         self.check(now, result);
     }
 
-    /// A node reports a trace event.
+    /// Checks a trace event that a node reports.
     pub fn note(&mut self, now: Time, node: NodeId, note: &Note) {
         if self.rejected.contains(node) {
             return;

@@ -16,7 +16,7 @@ pub struct Quorums {
 enum Rule {
     /// At least this many members.
     AtLeast(usize),
-    /// A total weight of at least the second value; weights are indexed by id.
+    /// The members' weights, indexed by id, and the minimum total weight.
     Weight(Vec<u64>, u64),
     /// All members of at least one column of the grid.
     Column { rows: u8, columns: u8 },
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn quorums_match_the_core_for_up_to_six_members() {
+    fn quorums_match_the_core_crate_for_up_to_six_members() {
         for n in 1..=6_u8 {
             let members: Vec<NodeId> = (0..n).map(NodeId).collect();
             let fixed = (1..=i64::from(n)).map(QuorumSpec::Fixed);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn quorums_match_the_core_for_generated_configurations() {
+    fn quorums_match_the_core_crate_for_generated_configurations() {
         for seed in 0..1000 {
             check(&generate(Profile::Swarm, seed).cluster.configuration().unwrap());
         }

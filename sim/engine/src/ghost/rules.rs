@@ -69,7 +69,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that no removed disk gets a vote in `epoch`, because its member may have stopped permanently.
+    /// Checks that `epoch` does not give a vote back to a removed disk, whose member might have stopped permanently.
     fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
         let before = Epoch(epoch.0 - 1);
         for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
@@ -139,9 +139,10 @@ impl Ghost {
         ))
     }
 
-    /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that this prefix
-    /// produces everywhere. All snapshots of an index must have the same bytes, because the state hash does not cover a
-    /// pending configuration, and because one member may finish a snapshot transfer that another member began.
+    /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that executing this
+    /// prefix produces on every member. All snapshots of an index must have the same bytes, because the state hash does
+    /// not cover a pending configuration, and because one member may finish a snapshot transfer that another member
+    /// began.
     pub(super) fn check_snapshot(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
         let SnapshotSeal { index, state_hash, .. } = seal;
         self.check_commit_index(node, "snapshot", index)?;
@@ -270,9 +271,8 @@ impl Ghost {
         Err((Oracle::Bounds, format!("{node}: {name} holds {length}, its bound is {limit}")))
     }
 
-    /// Checks that a leader may rely on its lease for a read that has just arrived. No other leader may have been
-    /// elected by now. A phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock
-    /// error.
+    /// Checks that a leader may rely on its lease for a read that has just arrived. No other leader must have been
+    /// elected yet. A phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock error.
     pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
@@ -290,7 +290,7 @@ impl Ghost {
         let at = self.events;
         self.members[usize::from(node.0)].volatile.leased = Some(at);
         // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
-        // The read then waits for the last index of this epoch, and is confirmed again.
+        // In that case the read waits for the last index of this epoch, and is confirmed again.
         let promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()
@@ -321,8 +321,8 @@ impl Ghost {
     }
 }
 
-/// The minimum real time for which a follower is bound by a lease that it granted: its clock may be as fast as the
-/// lease allows.
+/// The minimum real time for which a follower is bound by a lease that it granted, assuming that its clock runs as fast
+/// as the lease's error bound allows.
 fn min_lease_duration(lease: Lease) -> Span {
     let real = u128::from(lease.duration.0) * 1_000_000 / (1_000_000 + u128::from(lease.clock_error_ppm));
     Span(real as u64)

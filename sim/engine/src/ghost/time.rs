@@ -17,8 +17,8 @@ const STAMP_SLACK_NANOS: u64 = 1_000_000;
 pub(super) struct Stamps {
     /// Log time after the highest index executed anywhere.
     log_time: Time,
-    /// The batch at which log time lagged most behind real time. From it to any later batch, log time may not advance
-    /// by more than the real time that passed.
+    /// The batch at which log time lagged most behind real time. From that batch to any later one, log time must not
+    /// advance by more than the real time that passed.
     baseline: Option<TimeSample>,
     /// For each view: index and time of the latest stamp, or the commit index and log time at which the leader took
     /// over if it has issued no stamp yet.
@@ -27,7 +27,7 @@ pub(super) struct Stamps {
     last_activity: BTreeMap<SessionId, Index>,
     /// Sessions that expired in the batch that a member is currently executing.
     expired: Vec<(NodeId, SessionId)>,
-    /// The index at which a restored cluster has started, and the number that stands for this index in session ids.
+    /// The index at which a restored cluster has started, and the number that session ids use in place of this index.
     pub(super) start: Option<(Index, u64)>,
 }
 
@@ -50,13 +50,13 @@ impl Stamps {
         self.start.map_or(session.index, |(index, first)| index.plus(session.index.0.wrapping_sub(first)))
     }
 
-    /// A request of `session` takes effect for the first time anywhere.
+    /// Records the first execution, on any member, of a request of `session`.
     pub(super) fn note_activity(&mut self, session: SessionId, index: Index) {
         let last = self.last_activity.entry(session).or_insert(index);
         *last = index.max(*last);
     }
 
-    /// `node` ends a session.
+    /// Records that `node` has expired a session.
     pub(super) fn expires(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
         self.expired.push((node, session));
         Ok(())
@@ -153,8 +153,9 @@ impl Ghost {
         format!("clocks at most {} ppm fast{jumps}", self.rate_ppm)
     }
 
-    /// Checks the sessions that `node` expired in the batch `sample`, at its first execution. Each must have sent no
-    /// request for its full lifetime, both in log time and in real time. Other activity only extends the lifetime.
+    /// Checks the sessions that `node` expired in the batch that `sample` describes. Called at the first execution of
+    /// that batch. Each session must have sent no request for its full lifetime, both in log time and in real time.
+    /// Other activity only extends the lifetime.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
         let expired = self.stamps.expired.iter().filter(|(on, _)| *on == node).map(|(_, session)| *session);
         for session in expired {

@@ -18,7 +18,7 @@ pub(crate) trait Argument {
     /// Prints the argument after a space, or nothing if it is absent.
     fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result;
 
-    /// `triggered` says whether the line waits for a protocol event.
+    /// Validates the argument. `triggered` says whether the line waits for a protocol event.
     fn check(&self, _scenario: &Scenario, _triggered: bool) -> Result<(), String> {
         Ok(())
     }
@@ -83,7 +83,7 @@ impl Argument for Target {
     }
 }
 
-/// A member that must be named.
+/// A member given by its name; `leader` and `it` are not allowed.
 impl Argument for NodeId {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         node(rest.next("a node")?)
@@ -177,7 +177,7 @@ impl Argument for Option<Index> {
     }
 }
 
-/// An argument that is one of a few words.
+/// An argument that is one keyword from a fixed list.
 pub(crate) trait Keyword: Copy + PartialEq + 'static {
     /// What the keywords stand for; used in error messages.
     const WHAT: &'static str;
@@ -227,9 +227,9 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
     }
 }
 
-/// `[for=TIME [times=K gap=TIME]]`: the duration of a fault that ends by itself, and its recurrence. Without `for` it
-/// lasts until the opposite action, or until the liveness phase heals the node. Without `gap` the pauses are as long as
-/// the fault.
+/// `[for=TIME [times=K gap=TIME]]`: the duration of a fault that ends automatically, and how it repeats. Without `for`
+/// the fault lasts until the opposite action, or until the liveness phase heals the node. Without `gap` the pauses
+/// between repetitions are as long as the fault.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FaultDuration {
     pub time: Option<Span>,

@@ -11,9 +11,9 @@ use iosdb_core::{Configuration, ConfigurationDraft, NodeId, NodeSet, Span, Time,
 pub enum Location {
     /// The directive with this name.
     Directive(&'static str),
-    /// This line of the plan, from 0.
+    /// The plan line at this position, counted from 0.
     Plan(usize),
-    /// This override, from 0.
+    /// The override at this position, counted from 0.
     Override(usize),
 }
 
@@ -36,7 +36,7 @@ impl Cluster {
         (0..self.nodes.saturating_sub(self.spares)).map(NodeId).collect()
     }
 
-    /// All machines, the spare ones too.
+    /// All machines, including the spare ones.
     pub fn members(&self) -> Vec<NodeId> {
         (0..self.nodes).map(NodeId).collect()
     }
@@ -221,7 +221,7 @@ fn liveness(scenario: &Scenario) -> Result<(), String> {
 }
 
 impl Scenario {
-    /// The stable members, which heal for the liveness phase; empty if the scenario has no such phase.
+    /// The stable members, whose faults end for the liveness phase; empty if the scenario has no such phase.
     pub fn core(&self) -> Vec<NodeId> {
         match &self.liveness {
             Liveness::Off => Vec::new(),

@@ -26,7 +26,7 @@ pub enum MessageKind {
     Request,
     /// Any message from a member to a client.
     Response,
-    // Random choices are keyed by the discriminant, so new kinds go to the end.
+    // Random choices are keyed by the discriminant, so new kinds must be added at the end.
     Delegate,
     Forward,
     Forwarded,
@@ -116,7 +116,7 @@ pub fn current_name(name: &str) -> &str {
 pub struct Subject {
     pub kind: MessageKind,
     pub view: Option<View>,
-    /// For a range, its first index.
+    /// The log index; for a range of indexes, the first one.
     pub index: Option<Index>,
 }
 
@@ -239,15 +239,15 @@ impl EventKind {
         (EventKind::Enters, "enters"),
     ];
 
-    /// The lowest number of a *step*, an event that nodes report about themselves. Lower numbers are traffic: messages,
-    /// outputs and disk operations.
+    /// The lowest `position` of a *step*, an event that nodes report about themselves. Lower numbers are traffic:
+    /// messages, outputs and disk operations.
     pub const FIRST_STEP: u32 = 83;
 
     pub fn is_step(self) -> bool {
         self.position() >= Self::FIRST_STEP
     }
 
-    /// A number below 128 for each event. For messages, it depends on their kind.
+    /// A unique number below 128 for each event. Each kind of message has one number for sending and one for receiving.
     pub fn position(self) -> u32 {
         match self {
             EventKind::Sends(kind) => kind as u32,

@@ -1,8 +1,8 @@
 //! A scenario: a value with everything that a simulated run depends on.
 //!
-//! `seed -> Scenario -> World -> Outcome` are pure functions. A [`Scenario`] prints to text and parses back to the same
-//! value, so a failing seed can be saved as a file that people read, replay, reduce and edit. Two runs of equal
-//! scenarios on the same code are equal, event by event.
+//! Each step in `seed -> Scenario -> World -> Outcome` is a pure function. A [`Scenario`] prints to text and parses
+//! back to the same value, so a failing seed can be saved as a file that people read, replay, reduce and edit. Two runs
+//! of equal scenarios on the same code are equal, event by event.
 //!
 //! ```text
 //! ios-scenario 1
@@ -18,11 +18,11 @@
 //! ```
 //!
 //! A plan is a list of [`Line`]s, each with a condition and an action. A condition is a point in time, a protocol
-//! event, or the end of a client's operation. Protocol events survive code changes much better than times. Small
-//! decisions (delays, losses, the effect of a crash on a disk) are keyed random choices, see [`crate::choice`]; an
-//! [`Override`] sets a single one by hand.
+//! event, or the end of a client's operation. A condition on a protocol event survives code changes much better than a
+//! fixed time. Small decisions (delays, losses, the effect of a crash on a disk) are keyed random choices, see
+//! [`crate::choice`]; an [`Override`] fixes one such decision by hand.
 //!
-//! Deliberately absent: any directive that the world does not implement.
+//! The format deliberately has no directive that the simulator does not implement.
 
 pub(crate) mod argument;
 pub mod check;
@@ -76,20 +76,21 @@ pub struct Scenario {
     pub client_network: Links,
     /// The relative order of messages on different links between members.
     pub order: Order,
-    /// Applies to every node's disk.
+    /// The properties of every node's disk.
     pub disk: Disk,
-    /// Applies to every node's processor.
+    /// The speed of every node's processor.
     pub processor: Processor,
-    /// The rate error of each clock in parts per million, sorted by node; missing clocks are exact. A clock advances by
-    /// `elapsed + elapsed * ppm / 1_000_000`.
+    /// The rate error of each clock in parts per million, sorted by node; clocks that are not listed are exact. A clock
+    /// advances by `elapsed + elapsed * ppm / 1_000_000`.
     pub clocks: Vec<(NodeId, i32)>,
     /// Client operations in addition to those of the plan.
     pub workload: Workload,
     /// Conditions and actions, in the order written. Lines that become due at the same time act in this order.
     pub plan: Vec<Line>,
-    /// Decisions set by hand. The first match applies.
+    /// Random decisions that are fixed by hand. The first match applies.
     pub overrides: Vec<Override>,
-    /// The length of the safety phase. Lines of the plan do not act after it.
+    /// The length of the safety phase, the part of the run in which faults are injected. Lines of the plan do not act
+    /// after it.
     pub run: Span,
     /// The requirements for the time after the safety phase.
     pub liveness: Liveness,
@@ -114,9 +115,9 @@ pub struct Cluster {
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.
     pub window: u64,
-    /// Whether an index may carry only one client batch, ever.
+    /// Whether each index can only ever carry one client batch.
     pub index_exclusivity: bool,
-    /// Whether an `Accept` commits the index one window below.
+    /// Whether an `Accept` for an index implies that the index one window lower is committed.
     pub implicit_commit: bool,
     /// Set if leaders may answer reads under a lease; includes the assumed clock error.
     pub lease: Option<Lease>,
@@ -133,13 +134,14 @@ pub struct Cluster {
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
-    /// client does not know all members, the ones it knows are stable members, because the others may be down for ever.
+    /// client does not know all members, the ones it knows are stable members, because the others can stay down
+    /// permanently.
     pub known_members: u8,
     /// The timeout of one attempt. After it, the client retries with another member.
     pub client_retry: Span,
     /// The deadline of an operation. After it, the client ends the operation as not done or unknown.
     pub client_deadline: Span,
-    /// The number of failed attempts after which a client suggests a view change; 0 for never.
+    /// The number of failed attempts after which a client suggests a view change; 0 disables suggestions.
     pub before_force: u32,
 }
 
@@ -170,8 +172,8 @@ impl Default for Cluster {
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,
                 reads_max: 1024,
-                // The scenario decides whether the leader is thrifty. The adaptive mode would change with the length of
-                // a run.
+                // The scenario decides whether the leader is thrifty. The adaptive mode would make the behaviour depend
+                // on the length of a run.
                 thrifty: Thrifty::Off,
                 ..Options::default()
             },
@@ -184,7 +186,8 @@ impl Default for Cluster {
     }
 }
 
-/// The properties of a family of links. Probabilities are per million messages.
+/// The properties of a class of links (between members, or between clients and members). Probabilities are per million
+/// messages.
 ///
 /// Messages of one link arrive in the order sent, except those that `reorder` or `late` selects.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -204,7 +207,7 @@ pub struct Links {
     pub late_by: (Span, Span),
     /// Probability that a message is corrupted in transit, so that the receiver closes the connection.
     pub damage: u32,
-    /// The maximum number of messages in flight on one link, 1 to [`QUEUE_MAX`]. Further ones are lost, as if the
+    /// The maximum number of messages in flight on one link, 1 to [`QUEUE_MAX`]. Further messages are lost, as if the
     /// sender's buffer were full. Applies only in the safety phase.
     pub queue: u32,
     /// Bytes per second in each direction of each link; 0 for no limit.
@@ -232,9 +235,9 @@ impl Default for Links {
 
 /// The properties of every node's disk. Probabilities are per million.
 ///
-/// A process crash keeps everything that was written, synced or not. A power loss decides about each unsynced write
-/// independently: it is lost with probability `lost`, otherwise torn with probability `torn` (some of its sectors reach
-/// the disk), otherwise kept. So any subset may survive, in any order.
+/// A process crash keeps everything that was written, synced or not. In a power loss, each unsynced write has an
+/// independent fate: it is lost with probability `lost`, otherwise torn with probability `torn` (some of its sectors
+/// reach the disk), otherwise kept. So any subset of the writes can survive, in any order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Disk {
     /// Minimum and maximum duration of an operation, including its sync.
@@ -271,9 +274,9 @@ impl Default for Disk {
 /// The time that a member needs for each message that it receives, from a peer or from a client.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Processor {
-    /// The time for a message of any size.
+    /// The fixed time per message, regardless of its size.
     pub message: Span,
-    /// Bytes per second; 0 if bytes take no time.
+    /// The processing rate in bytes per second; 0 if the size of a message adds no time.
     pub throughput: u64,
 }
 
@@ -288,8 +291,8 @@ impl Processor {
 pub enum Liveness {
     Off,
     /// The stable members (the scenario's `core`) heal: they restart and resume, links among them and with clients
-    /// work, and their disks and clocks work normally. All other faults are permanent. The stable members must repair
-    /// themselves without client traffic. Then all operations that clients have begun must finish. The time limit
+    /// work, and their disks and clocks work normally. All other faults are permanent. The stable members must complete
+    /// their repair without client traffic. Then all operations that clients have begun must finish. The time limit
     /// applies to each of these two stages.
     Core {
         /// The stable members. They must contain a phase 1 quorum and a phase 2 quorum. Empty means all nodes.

@@ -31,8 +31,8 @@ pub enum Verb {
     Exists(Vec<u8>),
     /// `count`: the number of keys.
     Count,
-    /// `list PREFIX LIMIT FROM`, or `keys PREFIX LIMIT FROM` without the values: the first keys with a prefix that are
-    /// not below `from`.
+    /// `list PREFIX LIMIT FROM`, or `keys PREFIX LIMIT FROM` without the values: one page of keys under `prefix`,
+    /// starting at `from`.
     List {
         prefix: Vec<u8>,
         limit: u32,
@@ -49,25 +49,25 @@ impl Operation {
     /// The maximum number of verbs in one request.
     pub const VERBS_MAX: usize = 8;
 
-    /// An operation that only the leader may answer.
+    /// An operation that only the leader is allowed to answer.
     pub fn by_leader(verbs: Vec<Verb>) -> Self {
         Self { mode: ReadMode::Leader, verbs }
     }
 
-    /// Whether two of its verbs may write the same key.
+    /// Whether two of its verbs can write the same key.
     pub fn writes_twice(&self) -> bool {
         let keys: Vec<_> = self.verbs.iter().filter_map(Verb::written).collect();
         (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
     }
 
-    /// Whether it cannot change anything, so that it may be sent as a read.
+    /// Whether the operation changes nothing, so that it can be sent as a read.
     pub fn is_read(&self) -> bool {
         self.verbs.iter().all(|verb| matches!(verb, Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. }))
     }
 }
 
 impl Verb {
-    /// The key that it may write.
+    /// The key that the verb can write, if any.
     fn written(&self) -> Option<&[u8]> {
         match self {
             Verb::Put(key, _) | Verb::Delete(key) | Verb::Absent(key, _) | Verb::Cas(key, ..) => Some(key),
@@ -165,13 +165,13 @@ pub struct Workload {
     pub in_flight: u8,
     /// The number of watches that each client holds.
     pub watches: u8,
-    /// The number of clients that compete for a claim.
+    /// The number of lockers: clients that compete for a claim, such as a lock.
     pub lockers: u8,
     pub claim: ClaimKind,
     /// The number of clients that observe the holder, if there are lockers.
     pub observers: u8,
-    /// Whether the clients that run recipes get faults of their own: clock errors, early timeouts, refused values and
-    /// compacted watches.
+    /// Whether the clients that run recipes (lockers and observers) get faults of their own: clock errors, early
+    /// timeouts, refused values and compacted watches.
     pub claim_faults: bool,
     /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
     pub lease: Span,
@@ -185,7 +185,7 @@ pub struct Workload {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClaimKind {
     Lock,
-    /// A lock whose holder also proclaims values.
+    /// A lock whose holder also publishes values, like etcd's `Proclaim`.
     Election,
     Semaphore(u8),
     /// Only a lease, which excludes nobody.
@@ -193,7 +193,7 @@ pub enum ClaimKind {
 }
 
 impl ClaimKind {
-    /// The number of clients that may hold a key of the claim at once.
+    /// The number of clients that are allowed to hold a key of the claim at once.
     pub fn permits(self) -> u8 {
         if let ClaimKind::Semaphore(permits) = self { permits } else { 1 }
     }
@@ -237,7 +237,7 @@ impl Workload {
         if client >= clients { 0 } else { self.ops / clients + u32::from(client < self.ops % clients) }
     }
 
-    /// The `number`-th generated operation of a client, from 1.
+    /// The `number`-th generated operation of a client, counted from 1.
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
         let key = |what: u64| [u64::from(client), u64::from(number), what];
         let percent = |what| choose.between(0, 99, Stream::Operation, &key(what));
@@ -318,8 +318,8 @@ impl Workload {
         }
     }
 
-    /// A value that some client may have written shortly before. A compare-and-set that never matched would test
-    /// nothing.
+    /// Guesses the expected value for a compare-and-set: one that some client might have written recently. A
+    /// compare-and-set that never matched would test nothing.
     fn guess(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
         let draw = |high, what: u64| {
             choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])

@@ -2,7 +2,7 @@
 //!
 //! With independent delays each of two racing messages wins about equally often, so runs in which one side loses many
 //! races in a row are rare. Random priorities with a few changes (PCT: Burckhardt et al. 2010, applied to messages) and
-//! a single slow link produce such runs, and many bugs show only in them.
+//! a single slow link produce such runs, and many bugs show only in such runs.
 
 use super::{
     parse::{Words, node, span, unknown},
@@ -11,13 +11,13 @@ use super::{
 use iosdb_core::{NodeId, Span};
 use std::fmt;
 
-/// The number of priorities. A message of the lowest one is delayed by `RANKS - 1` steps.
+/// The number of priorities. A message with the lowest priority is delayed by `RANKS - 1` steps.
 pub const RANKS: u64 = 4;
 
 /// The relative order of messages on different links between members.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Order {
-    /// Determined by their independent delays.
+    /// The order follows from the independent delays of the messages.
     #[default]
     Independent,
     /// `order priorities links|nodes step=TIME`: each message is delayed by a number of steps that depends on its

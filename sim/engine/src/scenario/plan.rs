@@ -18,8 +18,8 @@ pub enum Condition {
     At(Time),
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.
     Event(Trigger),
-    /// `after cX.N`: the N-th operation of a client, counted from 1 in the order of their start, has ended in any way
-    /// (answered, refused, or abandoned by the client).
+    /// `after cX.N`: the N-th operation of a client has ended, whether answered, refused or abandoned by the client.
+    /// Operations are counted from 1, in the order in which they start.
     After {
         client: u8,
         /// The operation's number, from 1.
@@ -39,14 +39,14 @@ pub struct Trigger {
     /// For messages: matches only this receiver (`sends`) or sender (`receives`). A broadcast counts once for each
     /// receiver.
     pub peer: Option<NodeId>,
-    /// Selects the n-th event that matches all other fields, from 1.
+    /// Selects the n-th event that matches all other fields, counted from 1.
     pub nth: u32,
     /// `before`: acts before the event takes effect (the message is handed to the network, the input is processed, the
     /// disk operation begins). `when`: acts right after it, before the node's next output.
     ///
     /// If the action stops the node, the remaining outputs of its step are never performed.
     pub before: bool,
-    /// The delay between event and action (`in=TIME`). Zero means in the middle of the node's step.
+    /// The delay between event and action (`in=TIME`). With zero, the action happens in the middle of the node's step.
     pub delay: Span,
 }
 
@@ -90,14 +90,15 @@ pub enum Override {
         view: Option<View>,
         /// Matches only this index.
         index: Option<u64>,
-        /// Selects the n-th message that matches all other fields, from 1; all of them if absent.
+        /// Selects the n-th message that matches all other fields, counted from 1. If absent, all matching messages are
+        /// selected.
         nth: Option<u32>,
         effect: Delivery,
     },
     /// `set sync NODE nth=K ...`: sets the outcome of one disk operation of a node.
     Sync {
         node: NodeId,
-        /// The number of the operation over the whole run, from 1, including restarts.
+        /// The number of the node's disk operation, counted from 1 over the whole run, across restarts.
         nth: u32,
         effect: SyncEffect,
     },
@@ -106,7 +107,7 @@ pub enum Override {
 /// The outcome of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// The message takes exactly this long, regardless of the order of its link.
+    /// The message takes exactly this long, even if that breaks the FIFO order of its link.
     Delay(Span),
     Drop,
     /// The message arrives as usual, and a second time this long after it was sent.

@@ -9,11 +9,11 @@ use super::{
 use iosdb_core::{NodeId, Span, message::ReadMode};
 use std::fmt;
 
-/// The maximum line length of a story, in bytes.
+/// The maximum line length of a scenario's descriptive comment, in bytes.
 const STORY_WIDTH: usize = 118;
 
 impl Scenario {
-    /// The text of the scenario with a story in its comment.
+    /// The text of the scenario, with `story` as a comment below the first line.
     pub fn with_story(&self, story: &str) -> String {
         let text = self.to_string();
         let (header, rest) = text.split_once('\n').expect("a scenario has several lines");

@@ -1,8 +1,8 @@
 //! A scenario as lines of text that can be removed and changed.
 //!
-//! Shrinking works on the text because it leaves out default values: removing a word resets a setting to its default,
-//! and the size being minimized is that of the text that people will read. A draft need not be a valid scenario;
-//! parsing shows whether it is.
+//! Shrinking works on the text because the text leaves out default values: removing a word resets a setting to its
+//! default, and the size being minimized is that of the text that people will read. A draft need not be a valid
+//! scenario; parsing shows whether it is.
 
 use crate::scenario::Scenario;
 use iosdb_core::Span;
@@ -17,7 +17,7 @@ pub(crate) struct Draft {
     lines: Vec<String>,
 }
 
-/// The length of a scenario: compares lines first, then words, then characters.
+/// The length of a scenario's text. Sizes are compared by lines first, then by words, then by characters.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Size {
     /// All lines, including the seed and other directives.
@@ -73,7 +73,8 @@ impl Draft {
         self.lines.len()
     }
 
-    /// A copy without some words of a line. If only the directive's name remains, the line is removed.
+    /// A copy without the words in the range `out` of a line. If only the directive's name remains, the line is
+    /// removed.
     pub(super) fn without_words(&self, line: usize, out: Range<usize>) -> Self {
         let mut words = self.words(line);
         words.drain(out);
@@ -92,7 +93,7 @@ impl Draft {
         Self { lines }
     }
 
-    /// A copy with `key=value` in a line of settings, which is added if needed.
+    /// A copy with `key=value` set in the line of `directive`. The line is added if it is missing.
     pub(super) fn with_setting(&self, directive: &str, key: &str, value: &str) -> Self {
         let setting = format!("{key}={value}");
         let begin = format!("{directive} ");
@@ -108,7 +109,7 @@ impl Draft {
         }
     }
 
-    /// A copy in which this line replaces the one with the same directive.
+    /// A copy in which the line `text` replaces the existing line with the same directive.
     pub(super) fn with_directive(&self, text: String) -> Self {
         let name = format!("{} ", text.split(' ').next().unwrap_or_default());
         let mut lines: Vec<String> = self.lines.iter().filter(|line| !line.starts_with(&name)).cloned().collect();
@@ -116,8 +117,8 @@ impl Draft {
         Self { lines }
     }
 
-    /// A copy without one member (`n`) or client (`c`). Later ones are renumbered, and lines and words about the
-    /// removed one are dropped.
+    /// A copy without one member (`n`) or client (`c`). Those with higher numbers are renumbered, and lines and words
+    /// that refer to the removed one are dropped.
     pub(super) fn without_name(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
             0..HEAD => Some(line.clone()),

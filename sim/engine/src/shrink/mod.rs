@@ -1,9 +1,10 @@
 //! Shrinking: finds the smallest scenario that fails in the same way as a given one.
 //!
-//! A step is kept only if the run then violates the same property ([`Violation::property`]). A lost entry therefore
-//! never turns into a mere timeout. Other violations found on the way are saved separately. Random decisions are keyed
-//! by their subject ([`crate::choice`]), so removing one part leaves the others unchanged. That makes delta debugging
-//! (Zeller and Hildebrandt 2002) effective; `passes.rs` describes the order of the steps.
+//! A reduction is kept only if the run then violates the same property ([`Violation::property`]). So a scenario that
+//! loses an entry never shrinks to one that merely times out. Other violations found on the way are saved separately.
+//! Random decisions are keyed by what they decide ([`crate::choice`]), so removing one part leaves the other decisions
+//! unchanged. That makes delta debugging (Zeller and Hildebrandt 2002) effective; `passes.rs` describes the order of
+//! the passes.
 //!
 //! The quantity to minimize is the length of the text ([`Size`]). The budget is counted in simulated events, so a
 //! scenario shrinks to the same result on any machine.
@@ -24,12 +25,12 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// The default number of events that may be simulated: at most about twenty seconds.
+/// The default budget, in simulated events. It corresponds to at most about twenty seconds of real time.
 pub const BUDGET: u64 = 8_000_000;
 /// The fixed cost of a run, charged to the budget as this many events.
 const RUN_COST: u64 = 200;
 
-/// Runs scenarios. Normally this is a world; tests pass a substitute.
+/// Runs scenarios. Normally this is a `World`; tests pass a substitute.
 pub trait Runner {
     /// Runs a scenario. A panic becomes a violation.
     fn run(&mut self, scenario: &Scenario) -> Outcome;
@@ -59,13 +60,13 @@ pub struct Shrunk {
     /// The smallest scenario found, set to expect the violation.
     pub scenario: Scenario,
     pub violation: Violation,
-    /// The size before and after.
+    /// The size of the scenario before and after shrinking.
     pub sizes: (Size, Size),
     /// The number of events in the run of the shrunk scenario.
     pub events: u64,
     /// The number of runs that were needed.
     pub runs: u64,
-    /// Whether the budget was exhausted before the last step.
+    /// Whether the budget was exhausted before shrinking was complete.
     pub cut_short: bool,
     /// Other oracles that smaller runs violated, each with the first scenario that violated it.
     pub others: BTreeMap<Oracle, Scenario>,
@@ -123,7 +124,7 @@ struct Shrinker<'r> {
 }
 
 impl Shrinker<'_> {
-    /// Keeps a draft if it fails in the same way.
+    /// Runs a draft, and makes it the best one if it fails in the same way. Returns whether it does.
     fn attempt(&mut self, draft: &Draft) -> bool {
         let found = self.fails(draft);
         let better = found.is_some();

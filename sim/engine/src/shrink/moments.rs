@@ -11,8 +11,9 @@ const CANDIDATES_MAX: usize = 6;
 /// If a trigger's `nth` would exceed this value, the trigger names an index instead, which is easier to read.
 const NTH_MAX: u32 = 3;
 
-/// Variants of a plan line that has a fixed time. Each waits instead for an event shortly before that time; the latest
-/// event comes first. Empty if the line already waits for something else, or starts an operation.
+/// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
+/// time; the latest event comes first. Empty if the line already waits for something else, starts a client operation,
+/// or corrupts a disk.
 pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
     if matches!(action, Action::Client { .. } | Action::Rot(_)) {
@@ -32,7 +33,8 @@ pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) ->
     last.iter().map(line).collect()
 }
 
-/// Excludes outputs, writes, syncs and heartbeats, because they happen all the time.
+/// Whether an event makes a good trigger. Outputs, writes, syncs, heartbeats and client messages do not, because they
+/// happen all the time.
 fn is_distinctive(moment: &Moment) -> bool {
     use crate::scenario::MessageKind::{Heartbeat, HeartbeatAck, Request, Response};
     match moment.event.kind {
@@ -44,7 +46,7 @@ fn is_distinctive(moment: &Moment) -> bool {
     }
 }
 
-/// A trigger for this event, the last one of its kind in `moments`. It waits for the nth event of that kind or, if n is
+/// A trigger for the event `moment`, one of `moments`. The trigger waits for the nth event of that kind or, if n is
 /// large, for the nth one with the same index and peer.
 fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
     let this = &moment.event;

@@ -89,7 +89,7 @@ impl Shrinker<'_> {
         self.attempt(&Draft::of(&reduced));
     }
 
-    /// Tries other seeds in clusters so small that most of them fit on a screen.
+    /// Tries other seeds, with scenarios so small that most of them fit on a screen.
     fn try_tiny_runs(&mut self) {
         let mut found: Vec<Best> = Vec::new();
         for number in 0..TINY_RUNS {
@@ -124,7 +124,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Removes optional parts of plan lines: single links of several, recurrence, durations.
+    /// Removes optional parts of plan lines: single links in a list, repetitions, and the gaps between repetitions.
     fn drop_parts(&mut self) {
         let mut line = 0;
         while line < self.best.draft.count() {
@@ -182,7 +182,7 @@ impl Shrinker<'_> {
         }
     }
 
-    /// Resets settings to their defaults: a whole line, halves of it, single settings.
+    /// Resets settings to their defaults: first a whole line, then halves of it, and finally single settings.
     fn drop_settings(&mut self) {
         let mut nth = 0;
         while let Some(&line) = self.best.draft.settings().get(nth) {
@@ -255,7 +255,8 @@ fn end_at(scenario: &mut Scenario, run: Span) {
     scenario.plan.retain(|line| !matches!(line.condition, Condition::At(time) if time.0 > run.0));
 }
 
-/// Rounds up to milliseconds with two significant digits, so that the time of the failure is included.
+/// Rounds a time in nanoseconds up to whole milliseconds with two significant digits. Rounding up keeps the failure
+/// inside the run.
 fn round_up(nanos: u64) -> u64 {
     let millis = nanos / 1_000_000 + 1;
     millis.next_multiple_of(10u64.pow(millis.ilog10().saturating_sub(1))) * 1_000_000

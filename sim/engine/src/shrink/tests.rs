@@ -103,7 +103,7 @@ fn exhausted_budget_stops_shrinking_and_is_reported() {
 }
 
 #[test]
-fn the_bound_of_the_liveness_phase_is_not_changed() {
+fn liveness_time_limit_is_not_shrunk() {
     // With too short a time limit any run fails, and such a failure says nothing about the original defect.
     let mut world = FakeRunner(|scenario| match scenario.liveness {
         Liveness::Core { within, .. } if within <= Span::millis(9345) => violation(Oracle::Liveness, "not done"),

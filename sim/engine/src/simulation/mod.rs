@@ -45,7 +45,7 @@ pub struct Exploration {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Broken {
     pub oracle: Oracle,
-    /// The observation, and what it contradicts.
+    /// What was observed, and which fact it contradicts.
     pub text: String,
     /// The shortest list of steps that leads to the violation.
     pub trail: Box<Trail>,
@@ -57,8 +57,8 @@ pub struct Broken {
 ///
 /// Every run checks that the members agree, that no acknowledged write is lost or executed twice, that reads are up to
 /// date, and that the cluster recovers once faults are over. An assertion that fails in your service ends the run as a
-/// violation too, so invariants of your state belong there. [`Simulation::model`] also checks the replies of your
-/// service.
+/// violation too, so assert the invariants of your state in the service. [`Simulation::model`] also checks the replies
+/// of your service.
 ///
 /// Your service must be deterministic, which is checked as well: no clock, no random numbers, and no `HashMap` whose
 /// iteration order is observable.
@@ -78,8 +78,8 @@ impl Simulation {
     }
 
     /// Compares every reply with a sequential model: a state, and a function that executes one request and returns the
-    /// reply. The model is far simpler than your service. This checks linearizability: clients observe only what a
-    /// single process without faults could return.
+    /// reply. The model should be far simpler than your service. This checks linearizability: clients observe only what
+    /// a single process without faults could return.
     #[must_use]
     pub fn model<M>(self, start: M, answer: impl Fn(&mut M, &[u8]) -> Vec<u8> + Send + Sync + 'static) -> Self
     where
@@ -94,7 +94,8 @@ impl Simulation {
         Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
     }
 
-    /// Runs the clusters of these seeds on all processors. Returns the first that violates a property.
+    /// Runs the scenarios of these seeds on all processors. Returns the run with the lowest seed that violates a
+    /// property.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
         let sweep = Sweep { profile: Profile::Swarm, seeds, shard: Shard::WHOLE, jobs: jobs() };
@@ -128,8 +129,8 @@ impl Simulation {
     /// Searches *every* behaviour of a small cluster of your service: each order, loss, delay and repetition of
     /// messages, elections at any time, and a crash at any write. `docs/exploring.md` says what is left out.
     ///
-    /// `cluster` has settings as in a scenario, such as `snapshot_interval=1`. The search ends after `millions` million
-    /// states; a million takes about 60 MB.
+    /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. The search ends after
+    /// `millions` million states; a million states take about 60 MB.
     pub fn explore(&self, cluster: &str, bounds: Bounds, millions: u64) -> Result<Exploration, String> {
         let mut cluster = explore::parsed(&format!("cluster {cluster}"))?.cluster;
         // Sessions must not expire; otherwise the leader would fill the log with batches that only advance time.

@@ -98,7 +98,7 @@ fn a_correct_service_passes_and_answers_its_clients() {
     let simulation = simulation(None);
     assert_eq!(simulation.find(0..150), None);
     let outcome = simulation.run(&"ios-scenario 1\nworkload ops=40\n".parse().unwrap());
-    // The workload's operations, plus two for each client at the end.
+    // The workload's operations, plus two final operations for each client.
     assert_eq!(outcome.counters.get(crate::outcome::Counter::Answered), 44);
     assert_eq!(outcome.checks.get(Oracle::Linearizability), 1);
 }
@@ -133,7 +133,7 @@ fn exploration_completes_or_finds_shortest_counterexample() {
 #[test]
 fn replies_are_checked_against_the_model_in_log_order() {
     let subject = simulation(None).subject;
-    // Each call has the client's number, the request, the start and end, and the total that the client got.
+    // Each call is (operation number, request, start, end, total that the client received).
     let checked = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
         let replies: Vec<[u8; 8]> = calls.iter().map(|call| call.4.to_le_bytes()).collect();
         let requests: Vec<[u8; 1]> = calls.iter().map(|call| [call.1]).collect();
@@ -150,7 +150,8 @@ fn replies_are_checked_against_the_model_in_log_order() {
     assert!(checked(&[one, two], &[1, 0]).unwrap_err().contains("the model says"));
     assert!(checked(&[one, two], &[0]).unwrap_err().contains("never took effect"));
     assert!(checked(&[one, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
-    // A read that is concurrent with the second write may see it or not, but a later read must not go back.
+    // A read that is concurrent with the second write can see either state, but a later read must not see an older
+    // state.
     let read = |number, began, ended, total| (number, b'?', began, ended, total);
     let late = (2, 2, 4, 20, 3);
     assert_eq!(checked(&[one, late, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));

@@ -1,8 +1,8 @@
 //! Explains a run in words: which faults mattered, what happened, and what went wrong.
 //!
-//! A line of the scenario mattered if the run no longer fails in the same way without it; this is tried for each line.
-//! The rest of the story leaves out events that every run has (heartbeats, syncs, single acceptances) and summarizes
-//! the time between two notable events ([`narrator`]).
+//! A line of the scenario mattered if the run no longer fails in the same way without it; each line is tested by
+//! running the scenario without it. The rest of the story leaves out events that every run has (heartbeats, syncs,
+//! single acceptances) and summarizes the time between two notable events ([`narrator`]).
 
 mod narrator;
 
@@ -82,12 +82,12 @@ fn verdict(outcome: &Outcome) -> String {
     }
 }
 
-/// A time in a fixed-width column.
+/// Formats a time for a fixed-width column.
 fn timestamp(time: iosdb_core::Time) -> String {
     format!("{:>9}.{:03} ms ", time.0 / 1_000_000, time.0 / 1000 % 1000)
 }
 
-/// `1 member`, `3 members`.
+/// Formats a count with its noun, as in `1 member` or `3 members`.
 fn counted(number: u64, what: &str) -> String {
     format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }

@@ -1,4 +1,4 @@
-//! Chooses the events that deserve a sentence, and summarizes those between them.
+//! Chooses the events that deserve a sentence, and summarizes the events in between.
 
 use super::{counted, timestamp};
 use crate::{
@@ -15,14 +15,15 @@ use std::{
     fmt::Write,
 };
 
-/// Up to this many operations are described one by one.
+/// If a run has at most this many operations, each one is described.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
 /// The number of recent events that are kept in case a violation follows. The next two constants say how many of them
 /// are then printed, and the maximum length of each line.
 const RECENT: usize = 4000;
 const LAST_STEPS: usize = 16;
 const STEP_WIDTH: usize = 160;
-/// If fewer steps than this concern the index that a violation names, all steps of the named members are printed.
+/// If fewer steps than this concern the index that a violation names, the latest steps of the named members are
+/// printed, whatever their index.
 const FEW_STEPS: usize = 4;
 
 /// Listens to a run and collects the notable events.
@@ -41,7 +42,7 @@ pub(super) struct Narrator {
     recent: VecDeque<(Time, String)>,
 }
 
-/// Events to be summarized.
+/// Counts of the events since the last sentence, for the next summary.
 #[derive(Debug, Default)]
 struct Summary {
     answered: u64,
@@ -348,7 +349,7 @@ fn priority_delays(behind: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
     }
 }
 
-/// `index 3 is chosen`, `indexes 3 to 9 are chosen`; gaps are ignored.
+/// Formats chosen indexes, as in `index 3 is chosen` or `indexes 3 to 9 are chosen`. Gaps in the range are ignored.
 fn indexes(chosen: &[Index]) -> String {
     match (chosen.iter().min(), chosen.iter().max()) {
         (Some(first), Some(last)) if first < last => format!("indexes {first} to {last} are chosen"),

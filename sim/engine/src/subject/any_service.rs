@@ -1,4 +1,4 @@
-//! Any replicated service as one type, so that the simulator needs no type parameter.
+//! Wraps any replicated service in a single type, so that the simulator needs no type parameter.
 
 use iosdb_core::{
     CallerRef, Configuration, Revision, Time,
@@ -40,7 +40,7 @@ impl Clone for Box<dyn DynService> {
 }
 
 impl AnyService {
-    /// The store, unless the members run another service.
+    /// The key-value store; `None` if the members run another service.
     pub fn store(&self) -> Option<&Store> {
         match self {
             AnyService::Store(store) => Some(store),

@@ -1,17 +1,18 @@
 //! Decides whether the replies of a service agree with a sequential model of it.
 //!
 //! The simulator knows the order in which the log executed the writes. If the service is linearizable, the model gives
-//! the same replies in that order, and every read agrees with a state between its beginning and its end.
+//! the same replies in that order, and every read agrees with some state that the model has between the read's
+//! beginning and its end.
 
 use super::ServiceUnderTest;
 use iosdb_checker::history::Data;
 use std::{collections::BTreeSet, fmt};
 
-/// An operation of a client. Positions are those of events in the history.
+/// An operation of a client. `began` and `ended` are positions of events in the history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call<'a> {
     pub client: u8,
-    /// The number of the operation within the client, from 1.
+    /// The position of the operation among its client's operations, counted from 1.
     pub number: u32,
     pub is_read: bool,
     pub request: &'a [u8],
@@ -20,7 +21,7 @@ pub(crate) struct Call<'a> {
     pub ended: u64,
     /// The reply, if the client got one.
     pub reply: Option<&'a [u8]>,
-    /// Whether the client learned that the request never takes effect.
+    /// Whether the client learned that the request will never take effect.
     pub is_refused: bool,
 }
 
@@ -33,7 +34,8 @@ pub(crate) trait Model {
 }
 
 impl ServiceUnderTest {
-    /// Compares all replies with the model. `executed` has the positions of the writes that took effect, in log order.
+    /// Compares all replies with the model. `executed` has the positions in `calls` of the writes that took effect, in
+    /// log order.
     pub fn check(&self, calls: &[Call], executed: &[usize]) -> Result<(), String> {
         check_order(calls, executed)?;
         let Some(model) = &self.model else { return Ok(()) };
@@ -43,7 +45,7 @@ impl ServiceUnderTest {
         for (count, position) in (1..).zip(executed) {
             let call = &calls[*position];
             let expected = model.write(call.request);
-            // A retried request may get the abridged form of its reply.
+            // A retried request can get the abridged form of its reply.
             let brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::abridge(&self.service, &expected, &mut brief);
@@ -58,7 +60,7 @@ impl ServiceUnderTest {
     }
 }
 
-/// Checks that exactly the right writes took effect, in an order that their clients could observe.
+/// Checks that every answered write took effect and no refused write did, in an order consistent with real time.
 fn check_order(calls: &[Call], executed: &[usize]) -> Result<(), String> {
     let mut latest: Option<&Call> = None;
     for call in executed.iter().map(|position| &calls[*position]) {
@@ -79,14 +81,14 @@ fn check_order(calls: &[Call], executed: &[usize]) -> Result<(), String> {
     }
 }
 
-/// The answered reads that have not been assigned to a state yet, in the order of their beginning.
+/// The answered reads that have not been matched with a state of the model yet, in the order in which they began.
 struct Reads<'a> {
     open: Vec<Read<'a>>,
 }
 
 struct Read<'a> {
     call: &'a Call<'a>,
-    /// The read may take effect after any number of writes in this range.
+    /// The read can take effect after any number of writes from `from` to `to`, inclusive.
     from: usize,
     to: usize,
 }
@@ -102,10 +104,10 @@ impl<'a> Reads<'a> {
         Self { open: calls.iter().filter(|call| call.is_read && call.reply.is_some()).map(read).collect() }
     }
 
-    /// Assigns every read that agrees with the state after `count` writes. The earliest state is the best choice,
-    /// because later reads must not see an earlier one.
+    /// Matches every open read that agrees with the state after `count` writes. Matching a read with the earliest
+    /// possible state is best, because later reads must not see an older state than it did.
     fn answer(&mut self, model: &dyn Model, count: usize) -> Result<(), String> {
-        // The earliest end among the reads that are deferred to a later state.
+        // The earliest end position among the reads that are deferred to a later state.
         let mut ended = u64::MAX;
         let mut error = None;
         self.open.retain(|read| {

@@ -1,12 +1,12 @@
 //! The abstract state of a cluster: the protocol state without names, numbers and times. Guided generation uses it to
 //! recognise new situations.
 //!
-//! Two moments are equal if a member takes the same kind of step in the same position, while the other members are in
-//! the same positions in any order. A member's *position* consists of whether it runs, the rank of the views that it
-//! leads and has promised among all current promises, and its acceptance at the first index that is not chosen. So a
-//! deposed leader that still runs is a new state, and so is a batch accepted in two views and chosen in none. The tenth
-//! request of a healthy leader is not. The abstraction is coarse on purpose: if nearly every moment were new, searching
-//! for new ones would not guide anything.
+//! A member's *position* has three parts: whether the member runs; how the views that it leads and has promised rank
+//! among all current promises; and its acceptance at the first index that is not chosen. Two moments have the same
+//! abstract state if a member in the same position takes the same kind of step, and the other members have the same
+//! positions, in any order. So a deposed leader that still runs is a new state, and so is a batch accepted in two views
+//! and chosen in none. The tenth request at a healthy leader is not a new state. The abstraction is coarse on purpose:
+//! if nearly every moment were new, searching for new ones would not guide anything.
 
 use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};

@@ -1,7 +1,7 @@
 //! The availability oracle: a healthy part of the cluster must serve clients while faults continue elsewhere.
 //!
-//! A *healthy set* (`core` in the code) is a set of members that contains a quorum of each phase. Each of them runs on
-//! working hardware with a complete log, and every link among them delivers in time. An event that breaks these
+//! A *healthy set* (`core` in the code) is a set of members that contains a quorum of each phase. Each of these members
+//! runs on working hardware with a complete log, and every link among them delivers in time. An event that breaks these
 //! conditions for a member or a link is a *disturbance*. Faults of other members do not count. A new epoch disturbs
 //! every member, and a member remains disturbed until it has entered that epoch and has a vote in it. While nothing
 //! disturbs a healthy set, these rules hold:
@@ -14,9 +14,9 @@
 //! | a member of the set answers every request | [`World::answer_bound`] |
 //! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both |
 //!
-//! And at all times a member that does not lead answers or refuses every request within [`World::answer_bound`],
-//! whatever happens to the others. Only a leader may wait for other members. A command may also wait behind a bulk
-//! transfer, for a bounded time.
+//! In addition, at all times a member that does not lead answers or refuses every request within
+//! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
+//! also wait behind a bulk transfer, for a bounded time.
 //!
 //! For requests that need a leader, the rules about answers do not apply to a cluster that commits only one request at
 //! a time, because client retries can overload such a cluster indefinitely.
@@ -34,8 +34,8 @@ use std::collections::BTreeSet;
 const TIMELY_DIVISOR: u64 = 8;
 /// A leader resends at most this many proposals in a retry interval of two heartbeats: `RESEND_MAX` in `core/`.
 const RESEND_MAX: u64 = 16;
-/// For how many election timeouts a forwarded command waits behind bulk data, first for its index and then for its
-/// execution: twice `GRACE` in `core/`.
+/// The number of election timeouts that a forwarded command may wait behind bulk data, first for an index and then for
+/// its execution. This is twice `GRACE` in `core/`.
 const BULK_WAIT_TIMEOUTS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
@@ -45,7 +45,7 @@ const CHECKS_PER_TIMEOUT: u64 = 4;
 pub(super) struct Availability {
     /// When the cluster is checked next.
     next: Time,
-    /// The large batches that members have received.
+    /// The digests of the large batches that members have received.
     large: BTreeSet<Digest>,
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
@@ -58,7 +58,7 @@ pub(super) struct Availability {
     members: Vec<MemberService>,
 }
 
-/// The service of one member to its clients.
+/// Tracks how one member serves its clients.
 #[derive(Clone, Debug, Default)]
 struct MemberService {
     /// When the member last followed a leader that had a quorum.
@@ -137,16 +137,16 @@ impl Availability {
         self.disturb_link(id, id, until);
     }
 
-    /// The member's process has ended, and its connections with it.
+    /// Called when a member's process has ended, which closes its connections.
     pub(super) fn stopped(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].waiting.clear();
         self.disturb(id, now);
     }
 
-    /// The member receives a request.
+    /// Records a request that the member receives.
     pub(super) fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
-        // These requests are not tracked. A watch is answered only when its keys change. An inquiry has the key of the
-        // request that it asks about.
+        // These requests are not tracked. A watch is answered only when its keys change. An inquiry has the same
+        // request key as the request that it asks about.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
             let waiting = Waiting { connection, key, kind, since: now, ahead: self.queue_length() };
@@ -154,12 +154,12 @@ impl Availability {
         }
     }
 
-    /// The member sends or receives bulk data.
+    /// Records that the member sends or receives bulk data.
     pub(super) fn transferred(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].transferred = now;
     }
 
-    /// A message with bulk data arrives.
+    /// Records the large batches in a message that arrives.
     pub(super) fn observe_bulk(&mut self, message: &PeerMessage) {
         let mut see = |batch: &Batch| self.large.extend(batch.is_large().then(|| batch.digest()));
         match message {
@@ -178,7 +178,7 @@ impl Availability {
         }
     }
 
-    /// The member learns that the connection is closed.
+    /// Forgets a connection's waiting requests when the member learns that the connection is closed.
     pub(super) fn closed(&mut self, id: NodeId, connection: ConnectionId) {
         self.members[usize::from(id.0)].waiting.retain(|waiting| waiting.connection != connection);
     }
@@ -261,12 +261,12 @@ impl World {
 
     /// How long a healthy set may be without a leader: four attempts of two election timeouts each. A follower
     /// campaigns between one and two election timeouts after it has last heard from a leader or a candidate. An attempt
-    /// fails if two members campaign at once, or if the member lacks too much of the log. Three attempts are enough;
+    /// fails if two members campaign at once, or if the candidate lacks too much of the log. Three attempts are enough;
     /// the fourth leaves room for members that wait longer. If a phase 1 quorum is smaller than a majority, that quorum
-    /// may elect a member that lacks entries, and another one after that. A lease that was granted to the last leader,
-    /// or that a restarted member may have granted, delays the first attempt. And if a new leader's first proposals are
-    /// lost, it resends them a few at a time: for a window of 512, that takes longer than four attempts. Late copies of
-    /// a dead leader's heartbeats make it seem alive.
+    /// may elect a member that lacks entries, and then a second such member. A lease that was granted to the last
+    /// leader, or that a restarted member may have granted, delays the first attempt. If a new leader's first proposals
+    /// are lost, the leader resends them a few at a time: for a window of 512, that takes longer than four attempts.
+    /// Late duplicates of a dead leader's heartbeats also add time, because they make it seem alive.
     fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
@@ -292,10 +292,10 @@ impl World {
 
     /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
     /// round, its own round, the current read index request, and its own request. Each of the four times out after an
-    /// election timeout, at the next retry. At a leader, each delegate in turn may time out. And requests may queue:
-    /// half an election timeout is enough to commit a whole window, and a batch may hold only one request. The queue
-    /// may have been longer when a request arrived than it is now. And the no-ops that end an epoch are sent at once:
-    /// if they are lost, requests wait until the last no-op is resent.
+    /// election timeout, at the next retry. At a leader, each delegate in turn may time out. Requests may also queue.
+    /// The bound allows half an election timeout per window, and assumes one request per batch. The queue may have been
+    /// longer when a request arrived than it is now. Finally, the no-ops that end an epoch are all sent together: if
+    /// they are lost, requests wait until the last no-op is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
@@ -442,7 +442,7 @@ impl World {
         let Scenario { cluster, workload, .. } = &self.scenario;
         let window = self.latest_configuration().window();
         let Options { max_batch, max_batch_bytes, .. } = cluster.options;
-        // A request takes some bytes besides its value.
+        // Besides its value, a request takes about 100 bytes.
         window == 1 && (max_batch == 1 || max_batch_bytes < 2 * (workload.value as usize + 100))
     }
 
@@ -490,7 +490,7 @@ impl World {
         }
     }
 
-    /// Checks that a member may have refused all requests of one kind since `first`.
+    /// Checks that a member was entitled to refuse all requests of one kind since `first`.
     fn check_refusals(&mut self, id: NodeId, kind: RequestKind, refusal: &Refusal, first: Time) {
         let (now, bound) = (self.now(), self.election_bound());
         if now.since(first) <= bound {

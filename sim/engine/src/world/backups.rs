@@ -9,7 +9,7 @@ use iosdb_core::{
     service::Restorer,
 };
 
-/// The tags of requests for backups begin here.
+/// The lowest tag of a backup request.
 const FIRST_TAG: u64 = 1000;
 /// Retry delay and retry limit for a member that has no suitable snapshot.
 const RETRY_AFTER: Span = Span::millis(10);
@@ -33,7 +33,7 @@ impl BackupCopy {
 }
 
 impl World {
-    /// Begins to copy everything that a member has executed. A copy in progress is aborted.
+    /// Starts a backup of everything that a member has executed. A copy in progress is aborted.
     pub(super) fn begin_backup(&mut self, node: NodeId) {
         self.backup = BackupCopy { number: self.backup.number + 1, ..BackupCopy::default() };
         if let Some(request) = self.snapshot_request(node) {

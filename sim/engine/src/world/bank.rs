@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const ACCOUNTS: &[u8] = b"account/";
 /// The key prefix of the pairs of keys that share a lease. The two keys of a pair differ in their last byte.
 const PAIRS: &[u8] = b"pair/";
-/// The first operation id and lease id.
+/// The lowest operation id and lease id that bank clients use.
 const FIRST_ID: u64 = 1 << 60;
 /// The maximum number of requests of a client.
 const REQUESTS_MAX: u64 = 40;
@@ -34,14 +34,14 @@ pub fn is_bank_key(key: &[u8]) -> bool {
     key.starts_with(ACCOUNTS) || key.starts_with(PAIRS)
 }
 
-/// The progress of a client that moves money.
+/// The progress of a bank client, which moves money between accounts.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BankClient {
     /// The number of requests, over all incarnations.
     begun: u64,
     /// The revision at which the last request reads; `None` if that request is a write.
     at: Option<Revision>,
-    /// A lease that was granted for the next pair.
+    /// The lease that was requested for the next pair of keys.
     lease: Option<LeaseId>,
 }
 
@@ -50,7 +50,7 @@ pub struct BankClient {
 pub struct Ledger {
     accounts: BTreeMap<Vec<u8>, i64>,
     sum: i64,
-    /// The pairs of which one key exists and the other does not.
+    /// The pairs with only one existing key.
     incomplete_pairs: BTreeSet<Vec<u8>>,
     /// For each lease of a pair: one of its keys, and the log time at which the lease ends, once that is known.
     leases: BTreeMap<LeaseId, (Vec<u8>, Option<Time>)>,

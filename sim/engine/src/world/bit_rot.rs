@@ -82,7 +82,8 @@ impl World {
                     return false;
                 };
                 let other = disk.durable(file, from, count.min(length) as usize);
-                // A slot of zeros looks like one that was never written; rule 1 restricts that kind of damage.
+                // A slot of zeros looks like one that was never written; rule 1 of the fault budget restricts that kind
+                // of damage.
                 if other.iter().all(|byte| *byte == 0) {
                     return false;
                 }

@@ -104,7 +104,7 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::LaneSignal(signal));
     }
 
-    /// A piece or an echo arrives.
+    /// Handles the arrival of a piece or an echo.
     pub(super) fn on_lane_signal(&mut self, signal: LaneSignal) {
         if self.lane(signal.lane).connection != signal.connection {
             return;

@@ -1,5 +1,5 @@
-//! The callers of simulated writes, and the check that each write keeps its caller through forwarding, retries and
-//! restarts.
+//! The callers (client identities) of simulated writes, and the check that each write keeps its caller through
+//! forwarding, retries and restarts.
 //!
 //! The caller is a function of session and sequence number. So one session has several callers, as in the gateway, and
 //! the check needs no state.
@@ -45,7 +45,8 @@ fn wrong_caller(batch: &Batch) -> Option<String> {
 }
 
 impl World {
-    /// Checks the batches in a message. Members execute the same bytes, which the ghost checks by their digest.
+    /// Checks the callers in the batches of a message. This suffices because the ghost checks by digest that members
+    /// execute the same bytes.
     pub(super) fn check_callers(&mut self, from: NodeId, message: &PeerMessage) {
         let wrong = match message {
             PeerMessage::Accept { batch, .. }

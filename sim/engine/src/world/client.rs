@@ -29,7 +29,7 @@ pub struct SimClient {
     pub incarnation: IncarnationNumber,
     /// Whether the process is paused.
     pub paused: bool,
-    /// Items that wait for the end of a pause.
+    /// Scheduled events that are held back until the pause ends.
     pub held: Vec<Scheduled>,
     /// The member at each endpoint.
     pub members: Vec<NodeId>,
@@ -56,7 +56,7 @@ pub struct SimClient {
 /// The state of a client's connection to one endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Call {
-    /// The number of attempts. It distinguishes late answers to earlier attempts.
+    /// The number of connection attempts. It is used to recognise late answers to earlier attempts.
     pub attempt: u32,
     pub connection: Option<ConnectionId>,
     /// Whether an attempt is in flight.
@@ -118,7 +118,7 @@ pub enum Origin {
     Workload,
     /// The liveness phase.
     Fresh,
-    /// A burst or an open loop.
+    /// A burst or an open-loop load.
     Load,
     /// A probe that checks whether service is normal after a load.
     Probe,

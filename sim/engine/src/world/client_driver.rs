@@ -1,9 +1,9 @@
 //! The loop around a client and both ends of its connections: requests arrive, responses leave, connections open and
 //! break, and the history of operations is recorded.
 //!
-//! A connection is a stream to one incarnation of one member. Requests sent before the client closed it still arrive,
-//! ahead of the notice that it is closed. Responses to a closed connection are dropped. A dead process resets its
-//! connections; a machine without power is silent until it runs again.
+//! A connection is a stream to one incarnation of one member. Requests that the client sent before closing the
+//! connection still arrive, ahead of the close notification. Responses to a closed connection are dropped. A dead
+//! process resets its connections; a machine without power sends nothing until it runs again.
 
 use super::{
     Phase, World,
@@ -43,7 +43,7 @@ const LOGGED_READS_PPM: u32 = 100_000;
 /// The retry interval for an unanswered connection attempt.
 const CONNECT_RETRY_INTERVAL: Span = Span::secs(1);
 
-/// The connection of an operator's commands; it belongs to no client.
+/// The connection that carries an operator's commands; it belongs to no client.
 pub(super) const OPERATOR: ConnectionId = ConnectionId(u64::MAX);
 
 impl World {
@@ -79,7 +79,8 @@ impl World {
         }
     }
 
-    /// A new client and the members it initially knows. Each client lists them starting from a different member.
+    /// Creates a client, and returns it with the members that it initially knows. Each client's list starts at a
+    /// different member.
     fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
         let Cluster { client_retry: try_timeout, before_force, .. } = self.scenario.cluster;
         let options = ClientOptions { try_timeout, suggest_election_after: before_force, ..ClientOptions::default() };
@@ -144,7 +145,8 @@ impl World {
         }
     }
 
-    /// A request, or the notice that the client closed the connection, reaches the member's machine.
+    /// Handles a request, or the notification that the client closed the connection, when it reaches the member's
+    /// machine.
     fn on_client_message(&mut self, connection: ConnectionId, item: Scheduled) {
         let (client, from) = self.ends(connection);
         let (node, incarnation) = self.connections[connection.0 as usize].node;
@@ -167,7 +169,7 @@ impl World {
         }
         let why = if process.is_running() { Loss::Gone } else { Loss::Down };
         if process.is_running() || !process.is_powered_off {
-            // The machine is running but does not know this connection, so it resets it.
+            // The machine is running but does not know this connection, so it responds with a reset.
             let delay = self.network.notification_delay(node.0, client, connection.0);
             self.break_connection(connection, delay);
         }
@@ -195,8 +197,8 @@ impl World {
         }
     }
 
-    /// A client stops or resumes accepting responses. Only a random half of its connections report this to their
-    /// member.
+    /// Called when a client stops or resumes accepting responses. Each of its connections reports this to its member
+    /// with probability 1/2.
     pub(super) fn change_flow(&mut self, client_id: u8) {
         let now = self.now();
         for call in &self.clients[usize::from(client_id)].calls {
@@ -208,8 +210,8 @@ impl World {
         }
     }
 
-    /// A client opens a connection. A running member accepts it, a running machine without a member refuses it, and
-    /// otherwise the attempt gets no response.
+    /// Handles a client's connection attempt. A running member accepts it, and a running machine whose member is down
+    /// refuses it. Otherwise the attempt gets no response.
     fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
         let end = self.scenario.cluster.nodes + client.0;
         if self.listener.is_some() {
@@ -243,7 +245,7 @@ impl World {
         (self.scenario.cluster.nodes + state.client.0, state.node.0.0)
     }
 
-    /// The member's end of a connection is dead; the client learns it after `delay`.
+    /// Marks the member's end of a connection as dead. The client is notified after `delay`.
     pub(super) fn break_connection(&mut self, connection: ConnectionId, delay: Span) {
         if connection == OPERATOR {
             return;
@@ -312,8 +314,8 @@ impl World {
                     self.clients[usize::from(client_id)].calls[endpoint.0].connection = None;
                     ClientInput::Disconnected { endpoint }
                 }
-                // The notification may have overtaken the result of the connection attempt. Then the first request gets
-                // a reset.
+                // The notification may have overtaken the result of the connection attempt. In that case the client's
+                // first request triggers a reset.
                 None => return self.connections[connection.0 as usize].broken = false,
             },
             Scheduled::ConnectResult { client: (_, incarnation), endpoint, attempt, connection } => {
@@ -430,7 +432,7 @@ impl World {
         self.send_on(connection, key, text, |message_id| Scheduled::Request { connection, message_id, request });
     }
 
-    /// The client closes a connection. The member learns it after everything that was sent before.
+    /// Closes the client's end of a connection. The member is notified after it has received everything sent earlier.
     fn close_connection(&mut self, connection: ConnectionId) {
         let subject = Subject { kind: MessageKind::Request, view: None, index: None };
         let key = MessageKey { subject, number: u64::MAX - connection.0 };
@@ -465,7 +467,7 @@ impl World {
         if self.listener.is_some() {
             self.trace_sent(message_id, link, subject, arrivals, text);
         }
-        // A stream does not duplicate, so there is at most one arrival.
+        // A stream never duplicates messages, so there is at most one arrival.
         if let Some(time) = arrivals.iter().next() {
             self.queue.put(time, Class::Ready, item);
         }
@@ -479,7 +481,7 @@ impl World {
         self.submit_operation(client_id, operation, Origin::Workload);
     }
 
-    /// A client begins an operation on the store now.
+    /// Makes a client begin an operation on the store now.
     pub(super) fn submit_operation(&mut self, client_id: u8, operation: Operation, origin: Origin) {
         let rng_key = [u64::from(client_id), u64::from(self.clients[usize::from(client_id)].begun) + 1, u64::MAX];
         let logged = self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
@@ -493,7 +495,7 @@ impl World {
         self.send_operation(client_id, (execution_mode, encode(&operation)), verbs, origin, &operation);
     }
 
-    /// A client submits a request. The history records it as `verbs`, and the trace as `text`.
+    /// Makes a client submit a request. The history records it as `verbs`, and the trace as `text`.
     pub(super) fn send_operation(
         &mut self,
         client_id: u8,
@@ -531,7 +533,7 @@ impl World {
         );
     }
 
-    /// An operation has ended.
+    /// Records the outcome of an operation that has ended.
     fn complete(&mut self, client_id: u8, operation: OperationId, outcome: Outcome) {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];
@@ -597,7 +599,7 @@ impl World {
         }
     }
 
-    /// A client's process dies and a new one replaces it.
+    /// Kills a client's process and starts a new one.
     pub(super) fn crash_client(&mut self, client_id: u8) {
         let incarnation = self.clients[usize::from(client_id)].incarnation + 1;
         let (machine, members) = self.new_client(client_id, incarnation);
@@ -646,7 +648,7 @@ impl World {
         }
     }
 
-    /// Schedules a client's deadline.
+    /// Schedules a timer for a client's next deadline.
     pub(super) fn schedule_client(&mut self, client_id: u8) {
         let client = &mut self.clients[usize::from(client_id)];
         let Some(at) = client.machine.deadline() else { return };
@@ -659,8 +661,8 @@ impl World {
         client.timer = Some((self.queue.put(at, Class::Ready, item), at));
     }
 
-    /// Whether a client's timer fired early, because the deadline has moved, or fired for a client that is dead or
-    /// paused. Reschedules it if needed.
+    /// Whether a client's timer is to be ignored: either the deadline has moved, or the client is dead or paused.
+    /// Reschedules the timer if needed.
     pub(super) fn client_timer_is_early(&mut self, (client_id, _): (u8, IncarnationNumber)) -> bool {
         let now = self.now();
         let client = &mut self.clients[usize::from(client_id)];

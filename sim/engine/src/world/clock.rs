@@ -33,7 +33,7 @@ impl Clock {
         self.rate = rate(skew);
     }
 
-    /// The machine's clock jumps. Readings stay strictly increasing: after a jump backward each reading is one
+    /// Makes the machine's clock jump. Readings stay strictly increasing: after a jump backward each reading is one
     /// nanosecond above the previous one until the machine's clock has caught up. `runtime` treats the system clock in
     /// the same way.
     pub fn jump(&mut self, now: Time, backward: bool, by: Span) {
@@ -43,8 +43,8 @@ impl Clock {
         self.jumped = true;
     }
 
-    /// Called when a new process starts. It does not know the readings of the previous process, so its own readings may
-    /// be earlier.
+    /// Called when a new process starts. The process does not know the readings of its predecessor, so its own readings
+    /// can be earlier than those.
     pub fn on_process_start(&mut self, now: Time) {
         if self.jumped {
             self.last_reading = self.last_reading.min(self.at(now));
@@ -89,7 +89,8 @@ impl Clock {
     /// The local time, without the guarantee that readings increase.
     pub fn at(&self, now: Time) -> Time {
         let elapsed = now.since(self.since).0;
-        // For the first hours 64 bits suffice, and they are several times faster.
+        // For the first hours of simulated time 64-bit arithmetic suffices, and it is several times faster than
+        // 128-bit.
         let span = match elapsed.checked_mul(self.rate) {
             Some(product) => product / MILLION,
             None => saturate(u128::from(elapsed) * u128::from(self.rate) / u128::from(MILLION)),

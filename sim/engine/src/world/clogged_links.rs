@@ -1,4 +1,4 @@
-//! Items that wait at the end of clogged links.
+//! Holds back messages on clogged links. A clogged link delays its messages until the clog ends, and loses none.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::outcome::Counter;
@@ -25,7 +25,7 @@ impl World {
         }
     }
 
-    /// Queues an item at the end of its clogged link. The bound on messages in flight limits the queue.
+    /// Holds an item at the receiving end of its clogged link. The bound on messages in flight limits the queue.
     pub(super) fn hold_on_link(&mut self, item: Scheduled) {
         let link = self.link_of(&item).expect("a stuck message belongs to a link");
         self.outcome.counters.count(Counter::MessagesStuck);

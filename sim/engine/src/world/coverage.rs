@@ -56,14 +56,14 @@ impl World {
         }
     }
 
-    /// A member receives an `Accept` or `Accepted`.
+    /// Called when a member receives an `Accept` or `Accepted`.
     pub(super) fn mark_late(&mut self, id: NodeId, view: View, index: Index) {
         if view < self.ghost().promised(id) {
             sometimes!(self.outcome, LateAfterThreeViews, self.ghost().is_late_after_three_views(view, index));
         }
     }
 
-    /// A member is about to be asked to hand over its leadership.
+    /// Called just before a member is asked to hand over its leadership.
     pub(super) fn mark_transfer_command(&mut self, id: NodeId, to: Option<NodeId>) {
         let Process { leading: Some(_), node: Some(node), .. } = &self.processes[usize::from(id.0)] else { return };
         let status = node.status();
@@ -79,7 +79,7 @@ impl World {
         sometimes!(self.outcome, TransferToStateless, successor.is_some_and(|node| has_lost_state(&node.status())));
     }
 
-    /// A leader asks its successor to take over.
+    /// Called when a leader asks its successor to take over.
     pub(super) fn mark_transfer(&mut self, id: NodeId, to: NodeSet) {
         self.processes[usize::from(id.0)].handed_over = Some(self.now());
         for successor in to.iter() {
@@ -92,7 +92,7 @@ impl World {
         self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied())
     }
 
-    /// A process is about to die.
+    /// Called just before a process dies.
     pub(super) fn mark_death(&mut self, id: NodeId) {
         let early =
             self.processes[usize::from(id.0)].leading.is_some() && self.applied(id) < self.ghost().chosen_prefix();
@@ -114,7 +114,7 @@ impl World {
         sometimes!(self.outcome, NobodyRuns, !others && self.processes.len() > 1);
     }
 
-    /// A paused node is about to resume.
+    /// Called just before a paused node resumes.
     pub(super) fn mark_waking(&mut self, id: NodeId) {
         let view = self.processes[usize::from(id.0)].leading;
         let higher = |other: &Process| other.is_running() && other.leading > view;
@@ -129,7 +129,7 @@ impl World {
         sometimes!(self.outcome, LeaderOutsideCore, self.processes.iter().any(outside));
     }
 
-    /// A fact is about to become durable.
+    /// Called just before a fact becomes durable.
     pub(super) fn mark_durable(&mut self, id: NodeId, fact: &Fact) {
         if let Fact::Accepted { view, index, digest } = *fact
             && !self.outcome.marks.contains(Mark::Overwritten)
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// A member sends a message to another one.
+    /// Called when a member sends a message to another member.
     pub(super) fn mark_message(&mut self, message: &PeerMessage) {
         let marks = &mut self.outcome.marks;
         marks.saw(message);
@@ -149,7 +149,7 @@ impl World {
         }
     }
 
-    /// A node answers a client.
+    /// Called when a node answers a client.
     pub(super) fn mark_answer(&mut self, response: &ClientResponse) {
         self.outcome.marks.saw(response);
         if let ClientResponse::Refused { refusal, .. } = response {

@@ -36,18 +36,18 @@ pub const SECTOR: u64 = 512;
 /// The effect of a power loss on one unsynced write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Persistence {
-    /// Nothing of it reached the disk.
+    /// No part of the write reached the disk.
     Lost,
-    /// All of it reached the disk.
+    /// The whole write reached the disk.
     Kept,
-    /// Part of it reached the disk; the random bits select which part.
+    /// Part of the write reached the disk; the random bits select which part.
     Torn(u64),
 }
 
 /// Counts the effects of a crash, for the report.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct CrashDamage {
-    /// Writes of which nothing reached the disk.
+    /// Writes that were lost completely.
     pub lost: u64,
     /// Writes that reached the disk although their sync was never reported.
     pub kept: u64,
@@ -91,7 +91,7 @@ pub struct SimDisk {
     operations: u32,
     /// While the disk lies: its contents when the lie began.
     before_lie: Option<Vec<File>>,
-    /// The latest copy.
+    /// The latest copy of the disk's contents, taken by `copy`.
     copy: Option<Vec<File>>,
 }
 
@@ -103,7 +103,7 @@ impl SimDisk {
         self.operations = 0;
     }
 
-    /// Loses everything. The node must be down.
+    /// Erases the whole disk. The node must be down.
     pub fn wipe(&mut self) {
         self.files.clear();
         self.pending.clear();
@@ -124,7 +124,7 @@ impl SimDisk {
         self.before_lie = None;
     }
 
-    /// Takes a copy of everything that can be read.
+    /// Copies everything that a reader sees, including unsynced writes.
     pub fn copy(&mut self) {
         let mut files = self.files.clone();
         files.retain(|file| !matches!(file.entry, DirEntry::Removed { .. }));
@@ -194,8 +194,8 @@ impl SimDisk {
         (operation.action, next)
     }
 
-    /// The process dies. `progress` decides how many writes of each running operation were made. Waiting operations are
-    /// forgotten.
+    /// Simulates a process crash. `progress` decides how many writes of each running operation were made. Queued
+    /// operations are dropped.
     pub fn crash_process(&mut self, mut progress: impl FnMut(UnsyncedWrite, usize) -> usize) {
         let pending = std::mem::take(&mut self.pending);
         for (position, operation) in pending.iter().enumerate() {
@@ -213,8 +213,9 @@ impl SimDisk {
         }
     }
 
-    /// The machine loses power. Running operations count as fully written and unsynced; then `effect` decides about
-    /// every unsynced write and directory entry. A lying disk first goes back to its state at the beginning of the lie.
+    /// Simulates a power loss. Running operations count as fully written but unsynced; then `effect` decides the
+    /// outcome of every unsynced write and directory entry. A lying disk first goes back to its state at the beginning
+    /// of the lie.
     pub fn crash_power(&mut self, mut effect: impl FnMut(UnsyncedWrite) -> Persistence) -> CrashDamage {
         self.crash_process(|_, steps| steps);
         if let Some(files) = self.before_lie.take() {
@@ -281,8 +282,8 @@ impl SimDisk {
         }
     }
 
-    /// Fails an operation for lack of space. `progress` decides how many of its first steps were performed. None of
-    /// them is synced.
+    /// Fails an operation for lack of space. `progress` decides how many of the operation's steps were performed before
+    /// the failure. None of these steps is synced.
     pub fn fail_out_of_space(
         &mut self,
         op: OpId,

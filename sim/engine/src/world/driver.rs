@@ -1,8 +1,9 @@
 //! The loop around a node: the next input, one step, its outputs one by one, and the next deadline.
 //!
-//! A line of the plan may stop the node between any two outputs; the remaining outputs are then never performed. A
-//! node's deadline takes at most two queue items: one for the end of the loop iteration and one for the timer.
-//! Deadlines are usually postponed, so the timer may fire early; it is then rescheduled and does not count as an event.
+//! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
+//! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
+//! and one for the timer. Deadlines are usually postponed, so the timer may fire early; it is then rescheduled and does
+//! not count as an event.
 
 use super::{
     Moment, World, callers,
@@ -186,7 +187,8 @@ impl World {
         }
     }
 
-    /// A link goes up or down. If a peer comes up with a new incarnation, the link to the old one goes down first.
+    /// Tells a node that a link has gone up or down. If a peer comes up with a new incarnation, the link to the old one
+    /// goes down first.
     fn link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
         let current = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
         let before = *current;
@@ -250,8 +252,8 @@ impl World {
         process.is_running() && process.incarnation == incarnation
     }
 
-    /// Triggers the plan lines that wait for this event. Returns whether the node has survived them. Inlined because in
-    /// nearly all cases it only tests one bit, and `event` need not even be constructed.
+    /// Triggers the plan lines that wait for this event. Returns whether the node is still running afterwards. This
+    /// function is inlined because in nearly all cases it only tests one bit, and `event` need not even be constructed.
     #[inline(always)]
     fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         !self.plan.wants(event.kind, before) || self.trigger_lines(event, before)
@@ -433,7 +435,7 @@ impl World {
             if self.listener.is_some() {
                 self.trace_sent(message_id, (id.0, client), subject, arrivals, response.to_string());
             }
-            // A stream does not duplicate, so there is at most one arrival.
+            // A stream never duplicates messages, so there is at most one arrival.
             if let Some(time) = arrivals.iter().next() {
                 let item = match arrivals.damage {
                     Some(bits) => {
@@ -487,7 +489,7 @@ impl World {
         overridden(&self.scenario.overrides[position])
     }
 
-    /// A disk operation ends. Its writes are durable whether or not the node survives to be notified.
+    /// Ends a disk operation. Its writes are durable whether or not the node survives to be notified.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
         let (now, choose) = (self.now(), self.choose);
         let entries_need_space =
@@ -555,7 +557,7 @@ impl World {
         }
     }
 
-    /// A node has stopped itself because of a fault.
+    /// Handles a node that has stopped itself because of a fault, and checks that the stop was justified.
     fn fence(&mut self, id: NodeId, fault: &Fault) {
         self.outcome.checks.count(Oracle::Health);
         self.outcome.marks.saw(fault);
@@ -574,7 +576,7 @@ impl World {
             (Fault::Refused { why: LinkRefusal::Incarnation, .. }, _) if self.is_old_copy(id) => {
                 self.reject_old_copy(id)
             }
-            // The peers have not noticed yet that the disk which this one replaces is gone.
+            // This disk replaces another one, and the peers have not yet noticed that the old disk is gone.
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
             }
@@ -590,7 +592,7 @@ impl World {
         }
     }
 
-    /// Schedules the node's deadline.
+    /// Schedules a wake-up for the node's next deadline.
     pub(super) fn schedule(&mut self, id: NodeId) {
         let now = self.queue.now();
         let process = &mut self.processes[usize::from(id.0)];
@@ -662,7 +664,7 @@ impl World {
         [u64::from(id.0), u64::from(unsynced.incarnation), file, unsynced.offset]
     }
 
-    /// Whether faults no longer reach this node.
+    /// Whether this node is healed, so that no more faults are injected into it.
     pub(super) fn is_healed(&self, id: NodeId) -> bool {
         self.healed.contains(id)
     }

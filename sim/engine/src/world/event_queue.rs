@@ -80,7 +80,7 @@ impl<T> Default for EventQueue<T> {
 }
 
 impl<T> EventQueue<T> {
-    /// The time of the item taken last.
+    /// The time of the most recently taken item.
     pub fn now(&self) -> Time {
         self.now
     }
@@ -128,7 +128,7 @@ impl<T> EventQueue<T> {
         None
     }
 
-    /// Advances the time to `time`. No item may be due before then.
+    /// Advances the time to `time`. The caller must ensure that no item is due earlier.
     pub fn skip_to(&mut self, time: Time) {
         self.now = self.now.max(time);
     }

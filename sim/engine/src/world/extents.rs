@@ -1,5 +1,6 @@
-//! File contents as a map of the writes that produced them, each held by reference. Bytes that were never written are
-//! zeros and take neither memory nor time, because files are created much larger than their contents.
+//! File contents, stored as a map of the writes that produced them. The written bytes are shared, not copied. Bytes
+//! that were never written read as zeros and cost neither memory nor time. This matters because files are created much
+//! larger than their contents.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -57,7 +58,7 @@ impl Extents {
 mod tests {
     use super::*;
 
-    /// Compares with a plain array forevery way in which a later write can overlap, touch or miss an earlier one.
+    /// Compares with a plain array for every way in which a later write can overlap, touch or miss an earlier one.
     #[test]
     fn later_writes_overwrite_earlier_ones() {
         const SIZE: usize = 7;

@@ -10,55 +10,59 @@
 //!    the slot becomes zeros: a bad body without a slot looks like a torn write, and recovery cannot tell that the
 //!    record was acknowledged.
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk contain a phase 1 quorum. Every phase 2 quorum
-//!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that the liveness phase
-//!    starts, and everything else can be repaired from there. A disk is clean if it was never damaged, if its node
-//!    found it complete at a start after the damage, or if the node has reported since such a start that its log and
-//!    its state are complete again. So damage may move from node to node, and one node may need a copy that another one
-//!    has repaired. Until they are repaired, damaged nodes answer *unknown*, so safety does not depend on this rule. In
-//!    return, recovery must find no damage on a clean disk. If the configuration changes, the clean disks contain a
-//!    phase 2 quorum as well. Otherwise the only member that has entered an epoch could lose an entry of the previous
-//!    epoch, and the others cannot commit that entry without this member.
-//! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Of the six slots, three are
-//!    written at once. The other three are equal, so two equal slots remain whatever a crash does to the write.
+//!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the liveness
+//!    phase, and everything else can be repaired from there. A disk is clean in three cases: it was never damaged; its
+//!    node started after the damage and found the disk complete; or its node has reported since such a start that its
+//!    log and its state are complete again. So damage may move from node to node, and one node may need a copy that
+//!    another node has itself repaired. Until they are repaired, damaged nodes answer *unknown*, so safety does not
+//!    depend on this rule. The simulator also checks that recovery finds no damage on a clean disk. If the
+//!    configuration changes, the clean disks contain a phase 2 quorum as well. Otherwise the only member that has
+//!    entered an epoch could lose an entry of the previous epoch, and the others cannot commit that entry without this
+//!    member.
+//! 3. *Only one identity slot is damaged at a time*, until that slot is written again. Each write covers three of the
+//!    six slots. The other three are identical, so even with one of them damaged, two identical slots survive a crash
+//!    during the write.
 //!
 //! 4. *A whole disk is lost only by a member that is not stable, and only once the cluster is bootstrapped.* A member
 //!    with an emptied disk never votes again (H12), so no later quorum includes it, and by rule 2 every phase 1 quorum
-//!    finds an intact copy elsewhere. Bootstrapping needs all initial members, so it could never finish without the
-//!    second condition. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and
+//!    finds an intact copy elsewhere. Bootstrapping needs all initial members, so it could never finish if a disk were
+//!    lost earlier. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and
 //!    holds everything from before that epoch.
 //!
-//! 5. *A disk lies only if an honest disk keeps the data.* Nobody can detect that a disk which reported false syncs has
-//!    lost data. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose disk never
-//!    lied: that member still has every acceptance and every promise that lying disks forgot. For the same reason the
-//!    other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie lasts for
-//!    at most one incarnation. It begins after the node has taken part in the bootstrap and its incarnation is durable,
-//!    because the next incarnation must not use the same number (H14). A lie is not allowed if the node has promised a
-//!    view of its own in this incarnation, because it could lead that view again.
+//! 5. *A disk lies only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
+//!    can detect the loss. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose
+//!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. For the same
+//!    reason the other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie
+//!    lasts for at most one incarnation. It begins after the node has taken part in the bootstrap and its incarnation
+//!    is durable, because the next incarnation must not use the same number (H14). A lie is not allowed if the node has
+//!    promised a view of its own in this incarnation, because it could lead that view again.
 //!
 //! 6. *An old copy is restored only if either no peer or every peer detects it.* A copy taken in the latest incarnation
 //!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
 //!    used. An older copy makes the member reuse an incarnation number. Peers that do not know this would count the
-//!    member's votes, and one peer that knows cannot undo those votes. Therefore every other running member must have
-//!    seen a later incarnation than the one that starts from the copy. A member that starts remembers no incarnations,
-//!    so the restored member loses power before any other member starts. The restored member then hears from every peer
-//!    that it is outdated and never votes again, so its disk counts as lost under rule 4. It must not form a phase 1
-//!    quorum alone, because then it would not ask any peer before it serves a read.
+//!    member's votes, and a peer that does know cannot undo those votes. Therefore every other running member must have
+//!    seen a later incarnation than the one that starts from the copy. A starting member remembers no incarnations of
+//!    its peers, so the simulator cuts the restored member's power before any other member starts. The restored member
+//!    then hears from every peer that it is outdated and never votes again, so its disk counts as lost under rule 4.
+//!    The restored member must not form a phase 1 quorum alone, because then it would not ask any peer before it serves
+//!    a read.
 //!
 //! 7. *Membership changes only if the rules above still hold.* The stable members with a clean disk must contain both
 //!    quorums of every configuration that an operator asks for. A configuration stops counting when one of its members
 //!    has left, because then a phase 2 quorum of a later configuration holds everything that the old one decided.
 //!
-//! Bytes overwritten by a misdirected write count as damaged. Unreadable damage covers whole sectors with everything in
-//! them. It is therefore never applied to a file in which the slot of a record is missing or blank.
+//! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
+//! with every record in them. It is therefore never applied to a file in which the slot of a record is missing or
+//! blank.
 //!
 //! A whole log file may rot whenever rule 2 allows it, whatever its contents: without a header it cannot be mistaken
 //! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity still names it, so a node that
 //! cannot read it knows what it lost.
 //!
-//! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nothing false
-//! may be served, but nodes may refuse to start and the cluster may stall forever.
+//! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nodes must
+//! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
 //!
-//! Rot affects durable bytes only. Crashes decide about data in the page cache.
+//! Rot affects durable bytes only. Data in the page cache is affected only by crashes.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -77,15 +81,15 @@ const IDENTITY_SLOT: u64 = 4096;
 /// Number of identity slots.
 const IDENTITY_SLOTS: u64 = 6;
 
-/// Which copies of which records are still intact, forevery disk.
+/// Which copies of which records are still intact, for every disk.
 #[derive(Debug, Default)]
 pub struct FaultBudget {
     /// One configuration for each quorum system that the cluster may have.
     configurations: Vec<Configuration>,
     /// Whether the configuration may change.
     changes: bool,
-    /// The stable machines whose disk belongs to the cluster. `core_machines` also includes the stable machines without
-    /// such a disk.
+    /// The stable members: the stable machines whose disk belongs to the cluster. `core_machines` also includes the
+    /// stable machines without such a disk.
     core: NodeSet,
     core_machines: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
@@ -99,7 +103,7 @@ pub struct FaultBudget {
     liars: NodeSet,
     /// Whether the plan contains rot, so that positions of records must be tracked.
     tracks_records: bool,
-    /// Whether a batch is acknowledged only after its id slot.
+    /// Whether a batch is acknowledged only after its id slot is durable.
     eager: bool,
     /// Whether rules 2 and 3 are off.
     beyond: bool,
@@ -283,7 +287,7 @@ impl FaultBudget {
         self.damaged.contains(id) && !self.unnoticed.contains(id)
     }
 
-    /// Records that a node reports its log and its state as complete, and that nothing waits for its disk.
+    /// Records that a node reports its log and its state as complete, and has no disk operations pending.
     pub fn reported_complete(&mut self, id: NodeId) {
         if !self.unnoticed.contains(id) {
             self.clean(id);
@@ -375,8 +379,8 @@ impl FaultBudget {
         }
     }
 
-    /// Whether a node may refuse to start: its disk is empty, or an old copy that was rejected, or more of its identity
-    /// is damaged than rule 3 allows.
+    /// Whether a node is allowed to refuse to start. That is the case if its disk is empty, if its disk is a rejected
+    /// old copy, or if more identity slots are damaged than rule 3 allows.
     pub fn may_refuse(&self, id: NodeId) -> bool {
         let DiskState { wiped, is_rejected, identity, .. } = &self.disks[usize::from(id.0)];
         *wiped || *is_rejected || identity.len() > 1
@@ -458,7 +462,8 @@ impl FaultBudget {
         }
     }
 
-    /// Picks the bytes that a misdirected write puts in place of `of`: another range of the same kind in the same file.
+    /// Picks the source of a misdirected write that overwrites the range `of`. The source is another range of the same
+    /// kind in the same file.
     pub(super) fn misdirection_source(
         &self,
         choose: Chooser,
@@ -530,7 +535,7 @@ pub(super) enum RotTarget {
     Forbidden,
     /// A range of bytes: the record it belongs to, the file, and offset and length.
     Bytes(Option<usize>, FileId, (u64, u64)),
-    /// Any bytes of this file beyond its header.
+    /// Any bytes of this snapshot file after its header.
     Snapshot(FileId),
     /// The whole file.
     Segment(FileId),

@@ -1,8 +1,8 @@
 //! Messages encoded as bytes, and the handling of damaged frames.
 //!
-//! Most runs pass messages on as values. In runs that encode, each message must decode to the value that was encoded. A
-//! damaged frame must never decode: its receiver cannot tell where the next frame begins, so it closes the connection
-//! and both ends start over.
+//! Most runs pass messages on as values. In runs that encode messages, each message must decode to the value that was
+//! encoded. A damaged frame must never decode: its receiver cannot tell where the next frame begins, so it closes the
+//! connection and both ends start over.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
 use crate::{oracle::Oracle, outcome::Counter};
@@ -13,7 +13,7 @@ use iosdb_core::{
 use std::fmt::Debug;
 
 impl World {
-    /// In runs that encode, encodes and decodes a message and checks that it is unchanged.
+    /// Encodes and decodes a message and checks that it is unchanged. Does nothing in runs that do not encode messages.
     pub(super) fn round_trip<M: Framed + PartialEq + Debug>(&mut self, message: M) -> Option<M> {
         let Some(encoder) = &mut self.encoder else { return Some(message) };
         self.outcome.checks.count(Oracle::Encoding);
@@ -54,7 +54,7 @@ impl World {
         }
     }
 
-    /// An unreadable message breaks the link with the sender at both ends. The link then comes up again.
+    /// Breaks the link at both ends after an unreadable message. The link then comes up again.
     pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
         let (from, to) = (incarnation(from), incarnation(to));

@@ -2,7 +2,7 @@
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If a replay in this order
 //! agrees with the model, the clients' answers and real time, that is a cheap proof. A few percent of the runs, and
-//! every run whose replay disagrees, are checked by the clients' observations alone.
+//! every run whose replay disagrees, are checked using only the clients' observations.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};

@@ -59,7 +59,7 @@ impl World {
         true
     }
 
-    /// A node reports that it has shut down.
+    /// Handles a node's report that it has shut down.
     pub(super) fn stopped(&mut self, id: NodeId) {
         if self.listener.is_some() {
             self.trace(TraceEvent::Stopped { node: id });
@@ -162,7 +162,7 @@ impl World {
         let before = (id, self.processes[position].incarnation);
         if before.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
-            // Connections that a machine left open when it lost power break now that it responds again.
+            // A machine that lost power left its connections open. They break now, because the machine responds again.
             self.break_connections(before);
         }
         let process = &mut self.processes[position];
@@ -301,7 +301,7 @@ impl World {
         self.schedule_client(client_id);
     }
 
-    /// An item that waited for a paused receiver counts as in flight on its link again.
+    /// Counts an item as in flight on its link again, after it has waited for a paused receiver.
     fn requeued(&mut self, item: &Scheduled) {
         match item {
             Scheduled::Deliver { from, to, .. } => self.network.requeued(from.0, to.0),

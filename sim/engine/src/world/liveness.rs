@@ -2,15 +2,15 @@
 //! work must finish.
 //!
 //! Healed means that the stable members run, that links among them deliver everything in order, and that their disks
-//! respond in the usual time. Nothing is required of the other members, but they are not silenced either: their
-//! messages, late or along half-cut links, must not keep the stable members from their work. Two things also heal for
-//! the other members. Client links heal for all members, because a member that is not stable may lead, and a client
-//! must be able to reach the leader. And all members heal if the bootstrap of the cluster was interrupted, because
-//! bootstrap needs every initial member.
+//! respond in the usual time. Nothing is required of the other members, but they keep sending. Their messages may
+//! arrive late or over half-cut links, and must not keep the stable members from making progress. Two kinds of healing
+//! also extend to the other members. Client links heal for all members, because a member that is not stable may lead,
+//! and a client must be able to reach the leader. Also, all members heal if the bootstrap of the cluster was
+//! interrupted, because bootstrap needs every initial member.
 //!
 //! At first clients are silent: the stable members must repair themselves without traffic, and then one of them crashes
-//! (`silence.rs`). Then clients continue. Each of the two parts has the scenario's bound on simulated time, a bound on
-//! messages (`message_budget.rs`) and [`World::events_max`] events. The second part requires the following:
+//! (`silence.rs`). Then clients continue. Each of these two parts is limited in simulated time (by the scenario), in
+//! messages (`message_budget.rs`) and in events ([`World::events_max`]). The second part requires the following:
 //! - Every operation that began before this part has ended.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
 //! - Every claim to the lock ends, and its key is deleted.
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Whether a stable member proves that the cluster is bootstrapped. A promised view is such a proof, because
+    /// Whether the cluster is known to be bootstrapped. This is true if a stable member has promised a view, because
     /// members promise views only after the bootstrap.
     pub(super) fn is_bootstrapped(&self) -> bool {
         let core = self.budget.core();
@@ -122,8 +122,8 @@ impl World {
             let process = &mut self.processes[usize::from(id.0)];
             process.impairment = Impairment::default();
             if process.is_running() && process.level < iosdb_core::NEWEST_LEVEL {
-                // Finish the upgrade by restarting the node with the newest program. Other members may have raised the
-                // level already.
+                // Finish the upgrade by restarting the node with the newest program. Other members might already have
+                // raised the cluster's level beyond what the old program supports.
                 self.stop(id, false, None);
             }
             if self.processes[usize::from(id.0)].is_running() {
@@ -168,7 +168,7 @@ impl World {
         self.submit_operation(client_id, Operation::by_leader(vec![verb]), Origin::Fresh);
     }
 
-    /// A liveness-phase operation has ended: schedules the next one, or a retry.
+    /// Schedules the next operation, or a retry, after an operation of the liveness phase has ended.
     pub(super) fn final_operation_ended(&mut self, client_id: u8, done: bool) {
         let client = &mut self.clients[usize::from(client_id)];
         client.final_operations -= u8::from(done);
@@ -178,7 +178,7 @@ impl World {
         }
     }
 
-    /// Whether everything required is done.
+    /// Whether all work that the liveness phase requires is done.
     pub(super) fn is_done(&mut self) -> bool {
         // Called after every event, so the cheap conditions come first.
         let clients_done = self.clients.iter().all(|client| client.final_operations == 0 && client.pending.is_empty());

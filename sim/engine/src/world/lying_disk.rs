@@ -30,7 +30,7 @@ pub enum DiskVersion {
 }
 
 impl World {
-    /// A disk starts to lie, if rule 5 of the fault budget allows it.
+    /// Makes a disk start to lie about syncs, if rule 5 of the fault budget allows it.
     pub(super) fn lie(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
         let copied = self.processes[usize::from(id.0)].copied.is_some();
@@ -146,7 +146,7 @@ impl World {
         self.processes[usize::from(id.0)].disk_version == DiskVersion::OldCopy
     }
 
-    /// A member stops itself because its disk is an old copy, and is started again.
+    /// Handles a member that stops itself because its disk is an old copy, and schedules its restart.
     pub(super) fn reject_old_copy(&mut self, id: NodeId) {
         self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
         self.outcome.counters.count(Counter::CopiesTurnedAway);
@@ -181,7 +181,7 @@ impl World {
     }
 
     /// Cuts the power of every other member that runs on an old copy, before `from` starts. A starting member remembers
-    /// no incarnations of its peers, so it could not reject them.
+    /// no incarnations of its peers, so it could not reject an old copy.
     pub(super) fn power_off_old_copies(&mut self, from: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;

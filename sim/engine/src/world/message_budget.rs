@@ -1,11 +1,11 @@
-//! The message budget of the liveness phase, in proportion to the work that was left.
+//! Limits the number of messages in the liveness phase, in proportion to the remaining work.
 //!
 //! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a few
-//! messages to every other. The second is work: an index that a stable member has yet to execute, a new index, a client
-//! operation, an entry in the gap that a new view leaves with `index_exclusivity`, an entry that is still in flight.
-//! Over 20,000 seeds the busiest run needed 1.1 messages per member and unit of time or work, and half of all runs
-//! needed 0.3 or fewer. A member that replies to every reply, or retries a request that nobody can answer, exceeds any
-//! such budget even if everything gets done in the end.
+//! messages to every other. The second is work. Each of these is one unit of work: an index that a stable member has
+//! yet to execute, a new index, a client operation, an entry in the gap that a new view leaves with
+//! `index_exclusivity`, and an entry that is still in flight. Over 20,000 seeds the busiest run needed 1.1 messages per
+//! member and unit of time or work, and half of all runs needed 0.3 or fewer. A member that replies to every reply, or
+//! retries a request that nobody can answer, exceeds any such budget even if everything gets done in the end.
 
 use super::World;
 use crate::{oracle::Oracle, outcome::Counter};
@@ -13,7 +13,7 @@ use iosdb_core::{Index, Time};
 
 /// Messages allowed per member for each reason to send: one heartbeat or one unit of work.
 const MESSAGES_PER_REASON: u64 = 4;
-/// The number of reasons to send that every run has: links come up, and a leader is elected.
+/// The base allowance of reasons to send, which every run needs to bring up links and elect a leader.
 const REASONS_BASE: u64 = 20;
 
 /// The counters that the message budget depends on, at one moment of a run.
@@ -21,7 +21,7 @@ const REASONS_BASE: u64 = 20;
 pub(super) struct Progress {
     at: Time,
     sent: u64,
-    /// Messages held back on clogged links. Each may cause one more when it arrives.
+    /// Messages held back on clogged links. Each may cause one more message when it arrives.
     stuck: u64,
     ended: u64,
     /// The number of executed indexes, summed over the stable members.
@@ -29,14 +29,14 @@ pub(super) struct Progress {
     /// Acceptances that became durable. A slow disk may finish them long after their indexes were executed.
     accepted: u64,
     furthest: Index,
-    /// Proposals that fill the gaps of new views. They may not be executed yet when all clients are done.
+    /// Proposals that fill the gaps of new views. They might still be unexecuted when all clients are done.
     gaps: u64,
     /// The last index in any log. A leader that is not a stable member may still be filling a window to end an epoch.
     last: Index,
 }
 
 impl World {
-    /// The current state of the run.
+    /// The current values of the counters that the message budget depends on.
     pub(super) fn progress(&self) -> Progress {
         let pending: usize = self.clients.iter().map(|client| client.pending.len()).sum();
         let nodes = self.processes.iter().filter_map(|process| process.node.as_ref());

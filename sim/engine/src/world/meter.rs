@@ -14,7 +14,7 @@ pub type Nanos = fn() -> u64;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Split {
     pub total: u64,
-    /// The part of it spent in the ghost, the tracking of durable records and the history check.
+    /// The part of `total` spent in the ghost, the tracking of durable records and the history check.
     pub checking: u64,
 }
 
@@ -65,7 +65,7 @@ impl World {
         split
     }
 
-    /// Runs a check of the ghost, measured if there is a meter.
+    /// Runs a check of the ghost, and measures its time if there is a meter.
     #[inline(always)]
     pub(super) fn check<T>(&mut self, check: impl FnOnce(&mut Ghost) -> T) -> T {
         let ghost = self.ghost.as_mut().expect("a run has a ghost from its beginning");
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Runs a check that is not the ghost's, measured if there is a meter.
+    /// Runs a check outside the ghost, and measures its time if there is a meter.
     #[inline(always)]
     pub(super) fn measure_check<T>(&mut self, check: impl FnOnce(&mut World) -> T) -> T {
         let Some(mut meter) = self.meter.take() else { return check(self) };
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn measurement_overhead_is_subtracted() {
-        // One tick within each empty check and one between two checks: both are subtracted completely.
+        // One tick passes within each empty check and one between two checks; both are subtracted completely.
         let empty = measurement_overhead(ticks);
         assert_eq!(empty, Split { total: 2, checking: 1 });
         let split = World::default().measure([generate(Profile::Swarm, 1)], ticks);

@@ -3,13 +3,14 @@
 //! [`World::run`] is a pure function of a [`Scenario`]: a discrete-event simulation that takes one item after the other
 //! from the event queue (a delivery, a deadline, the end of a disk operation, a fault, the next operation of a client).
 //! Each member's node is driven through [`Node::step`](iosdb_core::Node::step), and its outputs are performed one by
-//! one. A line of the plan may crash the member between any two of them; the rest is then never performed. The ghost,
-//! which checks the protocol's invariants, sees every output before it takes effect.
+//! one. A line of the plan may crash the member between any two outputs; the remaining outputs are then never
+//! performed. The ghost, which checks the protocol's invariants, sees every output before it takes effect.
 //!
-//! A run has two phases. In the *safety phase* the plan and random faults act. In the *liveness phase* the *stable
-//! members* (`core` in the code) are healed permanently while the others keep their faults. The stable members must
-//! repair themselves without client traffic ([`silence`]). Then everything that clients have begun, and a few
-//! operations more, must finish within limits on simulated time and on the number of events ([`liveness`]).
+//! A run has two phases. In the *safety phase* the scenario's plan runs and random faults are injected. In the
+//! *liveness phase* the *stable members* (`core` in the code) are healed permanently while the others keep their
+//! faults. The stable members must repair themselves without client traffic ([`silence`]). Then all operations that
+//! clients have begun, and a few new ones, must finish within limits on simulated time and on the number of events
+//! ([`liveness`]).
 //!
 //! | file | contents |
 //! | --- | --- |
@@ -129,7 +130,7 @@ pub struct World {
     scenario: Scenario,
     choose: Chooser,
     phase: Phase,
-    /// Nodes that faults no longer reach.
+    /// Healed nodes, into which no more faults are injected.
     healed: NodeSet,
     /// The highest index that a stable member had executed when the last client finished. All stable members must
     /// execute up to it.
@@ -157,7 +158,7 @@ pub struct World {
     change_log: ChangeLog,
     claim_log: ClaimLog,
     ledger: Ledger,
-    /// The backup that an operator copies.
+    /// The backup that an operator is currently taking.
     backup: BackupCopy,
     /// A recovery from unsealed disks, which were read in the middle of the run.
     unsealed_recovery: Option<Recovery<AnyService>>,
@@ -179,11 +180,11 @@ pub struct World {
     meter: Option<Meter>,
 }
 
-/// A protocol event of a run that a line of a plan could wait for.
+/// A protocol event that occurred in a run and could serve as the trigger of a plan line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Moment {
     pub time: Time,
-    /// Its position in the run, from 0.
+    /// The event's position in the run, from 0.
     pub number: usize,
     pub event: ProtocolEvent,
     /// Hash of the cluster's abstract state when it happened; only recorded by [`World::steps`].

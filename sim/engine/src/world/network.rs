@@ -1,17 +1,17 @@
 //! The simulated network: decides when, how often and whether a message arrives.
 //!
-//! It does not hold messages; it returns the times at which a message is to be delivered. Every random decision is
-//! derived from the message's link, kind, view and index and by the number of equal messages before it, so leaving out
-//! one message changes nothing for the others. Messages on one link arrive in the order sent, as on a stream, except
-//! those that are randomly delayed out of order or duplicated. A message arrives even if its sender has died since, and
-//! it reaches whichever incarnation of the receiver is running.
+//! The network does not store messages; it only returns the times at which a message is to be delivered. Every random
+//! decision is derived from the message's link, kind, view and index, and from the number of equal messages before it.
+//! So removing one message does not affect the others. Messages on one link arrive in the order sent, as on a stream,
+//! except those that are randomly delayed out of order or duplicated. A message arrives even if its sender has died
+//! since, and it reaches whichever incarnation of the receiver is running.
 //!
 //! A client's connection is a stream, which neither duplicates nor reorders. A message that would arrive late delays
 //! everything behind it, and a lost message stays lost.
 //!
 //! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. A message sent on a
-//! blocked link is lost. A message that arrives at the end of a clogged link waits there: the code that takes it off
-//! the event queue asks [`Network::is_clogged`]. The message counts as in flight while it waits.
+//! blocked link is lost. A message on a clogged link waits at the receiving end; to find out, the code that takes it
+//! off the event queue calls [`Network::is_clogged`]. The message counts as in flight while it waits.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -38,9 +38,9 @@ pub struct MessageKey {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Arrivals {
     times: [Option<Time>; 3],
-    /// Set if its frame arrives damaged; the bits decide how.
+    /// Set if the frame arrives damaged. The value holds random bits that select the damage.
     pub damage: Option<u64>,
-    /// Whether it was dropped because its link was full.
+    /// Whether the message was dropped because its link was full.
     pub full: bool,
 }
 
@@ -61,7 +61,7 @@ pub struct BlockId(pub usize);
 #[derive(Debug)]
 struct Block {
     id: BlockId,
-    /// Whether it delays messages instead of losing them.
+    /// Whether the block delays messages instead of losing them.
     clogs: bool,
     /// False between two occurrences of a recurring block.
     is_active: bool,
@@ -85,7 +85,7 @@ struct Link {
 /// An override for messages and the number of messages that it has matched.
 #[derive(Debug)]
 struct OverrideRule {
-    /// Its position in the scenario.
+    /// The override's position in the scenario.
     position: usize,
     from: Option<u8>,
     to: Option<u8>,
@@ -176,7 +176,7 @@ impl Network {
         }
     }
 
-    /// Decides the outcome of one message. Sets the entry in `used` of the override that applied.
+    /// Decides the outcome of one message. If an override applies, its entry in `used` is set.
     pub fn send(
         &mut self,
         now: Time,
@@ -202,7 +202,7 @@ impl Network {
         arrivals
     }
 
-    /// A message has left the network.
+    /// Records that a message is no longer in flight.
     pub fn arrived(&mut self, from: u8, to: u8) {
         let position = self.position(from, to);
         self.links[position].in_flight -= 1;
@@ -317,10 +317,10 @@ impl Network {
         self.slow[usize::from(node.0)] = by;
     }
 
-    /// From now on the links among `nodes` and those of all clients work without faults. Overrides and queue limits are
-    /// dropped forevery link: an unhealed link may keep losing messages, but must not always lose the same ones. If
-    /// heartbeats kept a short queue full, everything else would be lost and the leader would still keep its
-    /// leadership, which no protocol survives.
+    /// Permanently heals the links among `nodes` and the links of all clients. Overrides and queue limits are dropped
+    /// for every link: an unhealed link may keep losing messages, but must not always lose the same ones. If heartbeats
+    /// kept a short queue full, everything else would be lost while the leader kept its leadership. No protocol can
+    /// make progress under such conditions.
     pub fn heal_permanently(&mut self, nodes: NodeSet) {
         for from in 0..self.ends {
             for to in 0..self.ends {

@@ -6,7 +6,7 @@ use iosdb_core::{Batch, Ignored, Index, Learned, NodeId, Note, StepDown};
 
 impl World {
     /// Checks a leader's proposal of a recovered entry. The index was in the window of an earlier leader, so the
-    /// ghost's check always passes. But the index must also be in this leader's window; otherwise the leader may not
+    /// ghost's check always passes. But the index must also be in this leader's window; otherwise the leader might not
     /// know where its epoch ends.
     pub(super) fn check_recovery_window(&mut self, id: NodeId, index: Index) {
         let Some(node) = &self.processes[usize::from(id.0)].node else { return };

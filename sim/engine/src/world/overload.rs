@@ -8,10 +8,10 @@
 //! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
 //! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
 //!
-//! They apply to runs that have a `load` line and in which no message is lost, late or repeated. The other plan lines
-//! may only throttle a resource, crash a member, change the members or disconnect a client. After a crash, load is not
-//! the only disturbance, so `stability` and `goodput` are no longer checked. All times are in election timeouts, so
-//! that sizes and rates can be scaled.
+//! These oracles apply to runs that have a `load` line and in which no message is lost, late or duplicated. The other
+//! plan lines may only throttle a resource, crash a member, change the members or disconnect a client. After a crash,
+//! load is not the only disturbance, so `stability` and `goodput` are no longer checked. All times are in election
+//! timeouts, so that sizes and rates can be scaled.
 
 use super::{
     Phase, World,
@@ -31,20 +31,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster is sampled this many times in each election timeout.
 const SAMPLES: u64 = 4;
-/// The number of election timeouts that a leader may take to find the rate of the bottleneck.
+/// The number of election timeouts that a leader may take to estimate the rate of the bottleneck.
 const RAMP_TIMEOUTS: u64 = 2;
 /// Election timeouts over which goodput is measured.
 const MEASURED_TIMEOUTS: u64 = 8;
 /// The number of election timeouts within which service must resume if there is no backlog. It allows a few election
 /// attempts.
 const RESUME_TIMEOUTS: u64 = 10;
-/// The work that a leader may queue under steady overload, in election timeouts. It is based on `DELAY_MAX` in `core/`.
-/// The leader may overestimate its rate by a factor of two, because it measures whole batches and may have only two in
-/// flight.
+/// The maximum work in a leader's queue under steady overload, measured in the election timeouts needed to drain it. It
+/// is based on `DELAY_MAX` in `core/`. The leader can overestimate its rate by a factor of two, because it measures
+/// whole batches and may have only two in flight.
 const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
 const SHARE_BESIDE_LEARNER: u64 = 3;
-/// The size in bytes from which frames and requests are counted. Smaller ones may be repeated freely.
+/// The size in bytes from which frames and requests are counted. Smaller ones may be resent any number of times.
 const LARGE: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES_MAX: u64 = 3;
@@ -58,7 +58,7 @@ pub(super) struct Overload {
     /// Whether a load has begun, and whether a member has stopped since.
     is_loaded: bool,
     has_crashed: bool,
-    /// The view that opened its window last, and when.
+    /// The most recent view whose leader opened its window, and when it did so.
     leader_view: Option<(View, Time)>,
     /// When the capacity of a resource last changed.
     changed: Option<Time>,
@@ -66,8 +66,8 @@ pub(super) struct Overload {
     snapshots: BTreeMap<NodeId, Time>,
     /// The latest load: its end time, its rate in bytes per second, and the size of its values in bytes.
     load: (Time, u64, u64),
-    /// Byte totals of the writes of loads: those that have begun, those that have ended, and those that a leader
-    /// executed while their client still waited.
+    /// Total bytes of the writes from `load` lines: writes that have begun, writes that have ended, and writes that a
+    /// leader executed while their client still waited.
     begun: u64,
     ended: u64,
     done: u64,
@@ -78,7 +78,8 @@ pub(super) struct Overload {
     /// The requests that members have sent to each other, and their total size in bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
     distinct: u64,
-    /// The proposed batches, and their large requests, each paired with the view that put it into a batch.
+    /// The digests of the proposed batches. `logged` has their large requests, each paired with the view that put it
+    /// into a batch.
     batches: BTreeSet<Digest>,
     logged: BTreeSet<(View, (SessionId, Sequence))>,
     /// Bytes of large frames on each link between members.
@@ -90,7 +91,7 @@ pub(super) struct Overload {
 /// A goodput measurement over a period of uninterrupted overload.
 #[derive(Debug)]
 struct Measurement {
-    /// The measurement begins here.
+    /// The start time of the measurement.
     from: Time,
     /// `Overload::done` at that time.
     done: u64,
@@ -109,7 +110,7 @@ enum Backlog {
     None,
     /// A load or a fault continues, or has just ended.
     Grows,
-    /// Service must be normal at `until`.
+    /// The backlog drains, and service must be back to normal by `until`.
     Drains { since: Time, until: Time, bytes: u64 },
 }
 
@@ -136,7 +137,7 @@ impl Overload {
         Self { applies, ..Self::default() }
     }
 
-    /// A disk moves bytes of a snapshot.
+    /// Records that a disk reads or writes bytes of a snapshot.
     pub(super) fn observe_snapshot_bytes(&mut self, id: NodeId, bytes: u64) {
         if let Some(measurement) = &mut self.measurement {
             *measurement.snapshots.entry(id).or_default() += bytes;
@@ -190,7 +191,7 @@ impl World {
 
     // ---- Observations.
 
-    /// A load begins.
+    /// Records the start of a load.
     pub(super) fn observe_load(&mut self, Writes { writes, value, over }: Writes) {
         let rate = (u128::from(writes) * u128::from(value) * 1_000_000_000).checked_div(over.0.into());
         let end = self.overload.load.0.max(self.now() + over);
@@ -199,7 +200,7 @@ impl World {
         (self.overload.is_loaded, self.overload.backlog) = (true, Backlog::Grows);
     }
 
-    /// The capacity of a resource changes.
+    /// Records that the capacity of a resource has changed.
     pub(super) fn observe_capacity_change(&mut self) {
         (self.overload.measurement, self.overload.backlog) = (None, Backlog::Grows);
         self.overload.changed = Some(self.now());
@@ -211,7 +212,7 @@ impl World {
         self.observe_capacity_change();
     }
 
-    /// An operation of a load, or a probe, has ended.
+    /// Records the end of a load's operation or of a probe.
     pub(super) fn observe_completion(&mut self, position: usize, done: bool) {
         let OperationRecord { origin, request, .. } = &self.records[position];
         if *origin == Origin::Load {
@@ -248,7 +249,7 @@ impl World {
                 let write = awaited.find(|item| item.origin == Origin::Load && item.key == Some((*session, *sequence)));
                 return self.overload.done += write.map_or(0, |write| write.request.len() as u64);
             }
-            // A new leader has to find the rate again.
+            // A new leader has to estimate the rate again, so the measurement restarts.
             Note::WindowOpened { view, .. } => {
                 return (self.overload.leader_view, self.overload.measurement) = (Some((*view, self.now())), None);
             }
@@ -274,7 +275,8 @@ impl World {
         }
     }
 
-    /// Whether a member's disk is throttled, or still has a backlog from throttling: its queue, or a snapshot.
+    /// Whether a member's disk is throttled, or still has work left from an earlier throttle: queued operations, or an
+    /// unfinished snapshot.
     fn is_disk_behind(&self, id: NodeId) -> bool {
         let Overload { changed, snapshots, .. } = &self.overload;
         let has_work =
@@ -291,7 +293,7 @@ impl World {
 
     // ---- Amplification.
 
-    /// A member sends a message to another one.
+    /// Checks the amplification rules when a member sends a message to another member.
     #[inline]
     pub(super) fn check_traffic(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
         if !self.checks_overload() {
@@ -339,7 +341,8 @@ impl World {
 
     // ---- Memory.
 
-    /// A frame does not fit into the send buffer of a link.
+    /// Counts a frame that does not fit into the send buffer of a link. Between members, this violates the `memory`
+    /// oracle.
     pub(super) fn observe_overflow(&mut self, (from, to): (u8, u8), held: u64, budget: u64) {
         self.outcome.counters.count(Counter::MessagesOverflowed);
         if self.checks_overload() && from.max(to) < self.scenario.cluster.nodes {
@@ -465,7 +468,7 @@ impl World {
         (waiting + lacking, time_for(waiting, rate).min(deadline) + time_for(lacking, rate))
     }
 
-    /// Whether bytes may be queued somewhere, so that the bounds of the availability oracle do not hold.
+    /// Whether bytes might be queued somewhere, so that the bounds of the availability oracle do not hold.
     pub(super) fn has_backlog(&self) -> bool {
         self.rate_without_faults() > 0 && self.overload.is_loaded && self.overload.backlog != Backlog::None
     }

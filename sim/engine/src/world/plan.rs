@@ -1,4 +1,4 @@
-//! Triggers of the fault plan: keeps the lines that wait for an event and finds those that an event sets off.
+//! Triggers of the fault plan: keeps the lines that wait for an event and finds the lines that a given event triggers.
 //!
 //! A line acts at most once. Lines that wait for a point in time are items of the event queue instead. This module
 //! keeps the lines that wait for a protocol event or for the end of a client's operation. Most events trigger nothing,
@@ -81,7 +81,8 @@ impl Plan {
         self.reset(&[], None);
     }
 
-    /// Whether any line waits for this kind of event, to act `before` it or after it.
+    /// Whether any line waits for this kind of event. `before` selects the lines that act before the event, rather than
+    /// after it.
     pub fn wants(&self, event: EventKind, before: bool) -> bool {
         let wanted = self.wanted[usize::from(before)];
         wanted != 0 && wanted & bit(event) != 0

@@ -29,24 +29,24 @@ pub struct Process {
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
-    /// Items that wait for the end of a pause.
+    /// Scheduled events that are held back until the pause ends.
     pub held: Vec<Scheduled>,
-    /// The view that it leads, according to its own trace events.
+    /// The view that the member leads, according to its own trace events.
     pub leading: Option<View>,
     /// For each peer: the peer's incarnation if the link to it is up.
     pub links: Vec<Option<IncarnationNumber>>,
-    /// When it last handed over its leadership.
+    /// When the member last handed over its leadership.
     pub handed_over: Option<Time>,
     /// The node's deadline after its latest step.
     pub due: Option<(Time, Timer)>,
-    /// The scheduled end of its loop iteration.
+    /// The scheduled end of the driver's current loop iteration.
     pub turn: Option<Handle>,
     /// The scheduled timer; never later than the node's own deadline.
     pub timer: Option<(Handle, Time)>,
     /// The effects of faults that end when the member heals.
     pub impairment: Impairment,
-    /// Set if a disk operation failed in this incarnation, so that the node may stop itself. The inner value is the
-    /// time until the restart.
+    /// Set if a disk operation failed in this incarnation, which entitles the node to stop itself. The inner value is
+    /// the time until the restart.
     pub failed: Option<Option<Span>>,
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart.
     pub stopping: Option<Option<Span>>,
@@ -67,7 +67,8 @@ pub struct Process {
 /// The effects of faults on a member's machine, as opposed to crashes and pauses of its node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Impairment {
-    /// Set if the next disk operation fails; the inner value is the time until the restart after that.
+    /// Set if the next disk operation is to fail. The inner value is the time from the resulting stop until the
+    /// restart.
     pub failing: Option<Option<Span>>,
     /// Additional latency of every disk operation.
     pub slow_disk: Span,

@@ -1,8 +1,8 @@
 //! Rebuilds the state of the cluster from the disks of some members, as `ios recover` does.
 //!
 //! At the end of some runs all members stop at once, and a random set of disks is sealed and read. Executing their logs
-//! must give the same results as on the members. If the set contains a phase 1 quorum, everything that was ever chosen
-//! must be there, including every acknowledged write.
+//! must give the same results as on the members. If the set contains a phase 1 quorum, the rebuilt state must contain
+//! everything that was ever chosen, including every acknowledged write.
 //!
 //! In the middle of these runs, disks are also read without a seal, while their members keep running. Recovery must not
 //! produce a complete state from such disks, because that state would lack later writes.
@@ -19,7 +19,7 @@ use iosdb_core::{
 const REBUILD_PPM: u32 = 100_000;
 
 impl World {
-    /// Whether disks are read in this run. Runs in which a disk may lose records undetectably are excluded.
+    /// Whether this run includes the rebuild check. Runs in which a disk might lose records undetectably are excluded.
     fn rebuilds(&self) -> bool {
         let misleads = |action: &Action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_));
         !self.scenario.plan.iter().any(|line| misleads(&line.action))
@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    /// All processes die, or all machines lose power.
+    /// Applies either a process crash or a power loss to all disks, chosen at random.
     fn stop_all_disks(&mut self) {
         let choose = self.choose;
         let is_power = choose.chance(500_000, Stream::Sample, &[5]);

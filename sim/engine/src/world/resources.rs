@@ -1,8 +1,9 @@
 //! Finite resources: the bandwidth of links, the throughput of disks, and the time of processors.
 //!
-//! Each direction of a link is a stream behind a send buffer. Frames leave it one after the other, and only then are
-//! subject to the delays and faults of [`super::network`]. All files of a disk share its throughput. A processor reads
-//! the messages of one sender in order, and gives each sender an equal share of its time, as an event loop does.
+//! Each direction of a link is a stream behind a send buffer. Frames leave the buffer one after the other, and only
+//! then are subject to the delays and faults of [`super::network`]. All files of a disk share its throughput. A
+//! processor reads the messages of one sender in order, and gives each sender an equal share of its time, as an event
+//! loop does.
 //!
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
@@ -15,7 +16,7 @@ use iosdb_core::{
 use std::collections::BTreeMap;
 
 const SECOND: u128 = 1_000_000_000;
-/// The size of a frame without its payloads.
+/// The size in bytes of a frame without its payloads.
 const FRAME_OVERHEAD: u64 = 40;
 
 /// The time that `bytes` take at a rate.
@@ -110,8 +111,8 @@ impl World {
         Some(self.occupy(link, bytes))
     }
 
-    /// Like [`World::depart`], but without the limit of the send buffer. For bytes that the send window has already
-    /// limited.
+    /// Like [`World::depart`], but without the limit of the send buffer. Used for bytes that the send window has
+    /// already limited.
     pub(super) fn occupy(&mut self, link: (u8, u8), bytes: u64) -> Time {
         let (now, takes) = (self.now(), time_for(bytes, self.bandwidth(link)));
         let drained_at = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
@@ -179,7 +180,7 @@ impl World {
         );
     }
 
-    /// A processor is done with a message.
+    /// Delivers the message that a processor has finished with, and starts on the next one.
     pub(super) fn processed(&mut self, id: NodeId) {
         let (_, item) = self.resources.processors[usize::from(id.0)].current.take().expect("it was scheduled");
         self.process_next(id);
@@ -197,7 +198,7 @@ impl World {
 }
 
 /// The bytes of an operation that count against a disk's throughput. Scenarios scale rates down, but headers and
-/// identity blocks keep their real size, so these cost only their latency.
+/// identity blocks keep their real size, so writing them costs only latency, not throughput.
 fn disk_bytes(action: &DiskAction) -> u64 {
     match action {
         DiskAction::Write { file: FileId::Identity, .. } => 0,

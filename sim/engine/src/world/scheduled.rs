@@ -77,7 +77,7 @@ pub enum Scheduled {
     },
     /// A member learns that its link to a peer works or is broken.
     Link {
-        /// The member that learns it, and its incarnation.
+        /// The member that is notified, and its incarnation.
         node: (NodeId, IncarnationNumber),
         /// The peer and its incarnation.
         peer: (NodeId, IncarnationNumber),
@@ -124,19 +124,19 @@ pub enum Scheduled {
         /// The position among the client's generated operations.
         number: u32,
     },
-    /// A client does something with a watch.
+    /// A client begins a watch, consumes its events, or ends it.
     Watch {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
         step: WatchStep,
     },
-    /// Something happens to a client's claim to the lock.
+    /// An event for a client's claim (a lock, leadership or semaphore permit).
     Claim {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
         step: Box<ClaimStep>,
     },
-    /// A client that moves money sends its next request.
+    /// A bank client sends its next request.
     Transfer {
         /// The client and its incarnation.
         client: (u8, IncarnationNumber),
@@ -154,7 +154,7 @@ pub enum Scheduled {
     Line {
         /// The line's position in the plan.
         line: usize,
-        /// The node whose event triggered it.
+        /// The node whose event triggered the line.
         it: Option<NodeId>,
     },
     /// The downtime of a node is over: the node starts if `incarnation` is still its latest one. Incarnation zero
@@ -213,7 +213,7 @@ impl Scheduled {
         mix(a.wrapping_mul(31).wrapping_add(kind)).wrapping_add(b)
     }
 
-    /// Converts an item that is addressed to a member to the node's input; `None` for all others.
+    /// Converts an item to an input for a node; `None` if the item is not addressed to a member.
     pub fn into_input(self) -> Option<Input> {
         Some(match self {
             Scheduled::Deliver { from, message, .. } => Input::Peer { from, message },

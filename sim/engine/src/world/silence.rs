@@ -1,8 +1,8 @@
 //! The first part of the liveness phase: clients are silent, and the healed stable members repair themselves.
 //!
-//! New writes hide bugs. The next write repairs a batch that is never resent, a member that fetches only when it learns
-//! of a new batch, and a session that expires only under traffic. A real cluster may have no traffic for hours, and may
-//! lose another member during that time. So nothing is written until
+//! New writes hide bugs. For example, the next write masks each of these: a lost batch is never resent; a member
+//! fetches entries only when it learns of a new batch; a session expires only under traffic. A real cluster may have no
+//! traffic for hours, and may lose another member during that time. So nothing is written until
 //! - a leader has opened its window,
 //! - all stable members have the same commit index and have executed everything up to it,
 //! - all of them have entered the last epoch, and those that were removed have stopped,
@@ -10,8 +10,8 @@
 //! - every session and lease has expired, unless that takes longer than a fraction of the phase (see `EXPIRY_DIVISOR`).
 //!
 //! Then one stable member crashes. If the others contain a quorum of each phase, it never comes back; otherwise it
-//! restarts. Everything that clients ask for after that must succeed without that member, so the repair must not have
-//! left anything that only this member still knows.
+//! restarts. Everything that clients ask for after that must succeed without that member, so after the repair there
+//! must be no data that only this member has.
 
 use super::{World, claims::LEASE_MAX, client::SimClient, trace_event::TraceEvent};
 use crate::{
@@ -25,11 +25,12 @@ use iosdb_core::{
     service::Service,
 };
 
-/// Sessions and leases must expire if their time to live is at most the phase's length divided by this.
+/// Sessions and leases must expire within the phase if their time to live is at most the phase's length divided by this
+/// number.
 const EXPIRY_DIVISOR: u64 = 4;
 
 impl World {
-    /// All clients fall silent. Requests and answers that are in flight still arrive.
+    /// Pauses all clients. Requests and answers that are in flight still arrive.
     pub(super) fn begin_silence(&mut self) {
         for client in &mut self.clients {
             client.paused = true;
@@ -97,7 +98,7 @@ impl World {
         ttl.times(EXPIRY_DIVISOR) <= within
     }
 
-    /// Crashes one more stable member. Half of the time it picks the leader, if the leader is stable.
+    /// Crashes one more stable member. If the leader is a stable member, it is picked directly with probability 1/2.
     pub(super) fn crash_once_more(&mut self) {
         let core = self.budget.core();
         let draw = |most: u64, word| self.choose.between(0, most, Stream::LastCrash, &[word]);

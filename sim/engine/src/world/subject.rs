@@ -13,7 +13,7 @@ use iosdb_core::{
 };
 
 impl World {
-    /// A client submits a random request.
+    /// Makes a client submit a random request.
     pub(super) fn submit_request(&mut self, subject: &ServiceUnderTest, client_id: u8, origin: Origin) {
         let number = self.clients[usize::from(client_id)].begun + 1;
         let (execution_mode, bytes) = match (subject.request)(&mut Random::new(self.choose, client_id, number)) {

@@ -221,7 +221,7 @@ fn a_clock_jump_of_a_single_member_moves_log_time_and_ends_sessions() {
     };
     for (line, expired) in [("at 1200ms heal", 0), ("at 1200ms jump n0 30s", 2), ("at 1200ms jump n0 -30s", 0)] {
         assert_eq!(run_of(line, "off"), expired, "{line}");
-        // The clock heals, frozen or not, and every session expires in the silent phase.
+        // Healing restores the clock even if it is frozen, and every session expires in the silent phase.
         assert!(run_of(line, "within=20s") >= 2, "{line}");
     }
 }
@@ -259,7 +259,7 @@ fn a_completely_damaged_log_file_is_repaired_from_peers() {
 }
 
 #[test]
-fn an_old_copy_is_refused_once_the_others_have_met_a_later_incarnation() {
+fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     use Counter::{CopiesKnown, CopiesRefused, CopiesTurnedAway, OpensRefused};
     let (core, copy) = ("liveness core=n0,n1 within=20s", "at 1200ms copy n2");
     let restarts = ["at 1300ms crash n2 process for=10ms", "at 1450ms crash n2 power for=10ms"];
@@ -281,7 +281,7 @@ fn detects_start_from_rejected_old_copy() {
 }
 
 #[test]
-fn a_full_disk_still_takes_writes_to_allocated_space() {
+fn a_full_disk_still_accepts_writes_to_allocated_space() {
     use Counter::*;
     // With small segments n1 soon needs another one, falls behind, and catches up once there is space.
     let filled = |lines: &str| {
@@ -299,10 +299,10 @@ fn a_full_disk_still_takes_writes_to_allocated_space() {
     // A leader without space for new entries steps down.
     let counters = filled("at 1200ms full leader for=2s");
     assert!(counters.get(ViewChanges) >= 2 && counters.get(Fenced) == 0);
-    // A member that is asked to stop does not wait for space, and comes back when there is some.
+    // A member that is asked to stop does not wait for space, and comes back when space is free again.
     let counters = filled("at 1200ms full n1 for=1500ms\nat 1900ms stop n1 for=300ms");
     assert!(counters.get(Stops) == 1 && counters.get(Restarts) > 0);
-    // Each incarnation begins with a segment of its own, and waits for the space that it takes.
+    // Each incarnation begins with a segment of its own, and waits until there is space for it.
     let counters = filled("at 1200ms full n1 for=600ms\nat 1300ms crash n1 process for=10ms");
     assert!(counters.get(FilesWithoutRoom) > 1 && counters.get(Fenced) == 0 && counters.get(Restarts) == 1);
     // Nothing is stored on blocked disks, and the cluster resumes when they are unblocked.
@@ -322,7 +322,7 @@ fn detects_missed_liveness_deadline() {
 }
 
 #[test]
-fn detects_core_that_does_not_converge() {
+fn detects_stable_members_that_do_not_converge() {
     // All client operations are done, but one stable member has lost its state.
     let mut world = World::default();
     assert_eq!(world.run(&calm()).violation, None);
@@ -341,7 +341,7 @@ fn lose_member_state(world: &mut World) {
 }
 
 #[test]
-fn detects_core_that_needs_traffic_to_repair() {
+fn detects_stable_members_that_need_traffic_to_repair() {
     let silent = |change: fn(&mut World)| {
         let mut world = World::default();
         assert_eq!(world.run(&calm()).violation, None);
@@ -418,7 +418,7 @@ fn only_a_disk_error_justifies_fencing() {
 }
 
 #[test]
-fn node_opens_with_one_damaged_identity_slot_but_not_all() {
+fn node_opens_with_one_damaged_identity_slot_but_not_with_six() {
     for (slots, expected) in [(1, None), (6, Some(Oracle::Health))] {
         let (mut world, n0) = started_world();
         world.stop(n0, false, None);
@@ -457,7 +457,7 @@ fn detects_failed_encoding_round_trip() {
 
 #[test]
 fn messages_of_clients_are_encoded_and_decoded_too() {
-    // More than a frame of either kind can hold.
+    // The larger payload fits in neither a request frame nor a response frame.
     for (bytes, expected) in [(3, None), (33 << 20, Some(Oracle::Encoding))] {
         let payload = bytes::Bytes::from(vec![7; bytes]);
         let connected = || {
@@ -600,7 +600,7 @@ fn lease_is_safe_only_within_its_clock_error_bound() {
     }
 }
 
-/// A leader that is paused for longer than its lease must not answer a read under it afterwards.
+/// A leader that is paused for longer than its lease must not use that lease for reads afterwards.
 #[test]
 fn lease_of_paused_leader_expires() {
     let lines = "clocks n0=300\nwhen any leads in=600ms pause it for=700ms";

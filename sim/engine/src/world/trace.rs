@@ -68,7 +68,7 @@ impl World {
         }
     }
 
-    /// An item arrives at a member.
+    /// Traces the arrival of an item at a member.
     #[cold]
     pub(super) fn trace_arrival(&mut self, to: NodeId, item: &Scheduled) {
         let Some(message_id) = message_id_of(item) else { return };
@@ -82,7 +82,7 @@ impl World {
         self.trace(event);
     }
 
-    /// An item arrives at a client.
+    /// Traces the arrival of an item at a client.
     #[cold]
     pub(super) fn trace_client_arrival(&mut self, client_id: u8, item: &Scheduled) {
         let client = &self.clients[usize::from(client_id)];
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    /// A connection attempt was answered, and may have succeeded.
+    /// Traces the result of a connection attempt, if the attempt succeeded.
     #[cold]
     pub(super) fn trace_connection(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection {
@@ -191,7 +191,7 @@ impl World {
         self.trace(TraceEvent::PrioritiesChanged { behind });
     }
 
-    /// An item waits on a clogged link.
+    /// Traces that an item waits on a clogged link.
     #[cold]
     pub(super) fn trace_wait(&mut self, item: &Scheduled) {
         if let Some(message_id) = message_id_of(item) {

@@ -1,8 +1,9 @@
 //! The trace of a run: a stream of typed events in the order in which they happen.
 //!
-//! A trace has two kinds of reader. Programs (the diagram, the story) match on the variants and follow a message by its
-//! [`MessageId`] and a disk operation by its number. People read the lines that [`TraceEvent`] prints. The trace shows
-//! more than any node knows: it reports when a batch is in fact chosen, in addition to what the nodes believe.
+//! A trace has two kinds of reader. Programs, such as those that draw a run as a diagram or narrate it as a story,
+//! match on the variants and follow a message by its [`MessageId`] and a disk operation by its number. People read the
+//! lines that [`TraceEvent`] prints. The trace shows more than any node knows: it reports when a batch is in fact
+//! chosen, in addition to what the nodes believe.
 //!
 //! ```text
 //! Sent ──┬─> Delivered                       once for each copy that arrives,
@@ -67,7 +68,7 @@ pub struct FaultText {
     pub label: &'static str,
     /// The text for a line of the trace. It is printed after the member's name.
     pub trace: String,
-    /// A sentence of a story.
+    /// A sentence for the story, which narrates the run in prose.
     pub story: String,
 }
 
@@ -103,15 +104,15 @@ pub enum TraceEvent {
         message_id: MessageId,
         why: Loss,
     },
-    /// It arrived at a paused receiver and is queued there.
+    /// The message arrived at a paused receiver and is queued there.
     Held {
         message_id: MessageId,
     },
-    /// It arrived at the end of a clogged link and waits there.
+    /// The message waits at the receiving end of a clogged link.
     Stuck {
         message_id: MessageId,
     },
-    /// Its receiver processes it.
+    /// The receiver processes the message.
     Delivered {
         message_id: MessageId,
     },
@@ -127,7 +128,7 @@ pub enum TraceEvent {
         node: NodeId,
         why: String,
     },
-    /// A member was stopped from outside.
+    /// An injected fault crashed a member.
     Crashed {
         node: NodeId,
         /// True if the machine lost power. Otherwise only the process died, and everything it had written stays
@@ -163,7 +164,7 @@ pub enum TraceEvent {
     },
     /// A member learns that its link to a peer works or is broken.
     Link {
-        /// The member that learns it.
+        /// The member that is notified.
         node: NodeId,
         peer: NodeId,
         up: bool,
@@ -212,7 +213,7 @@ pub enum TraceEvent {
         op: OpId,
         error: DiskError,
     },
-    /// Facts that the disk holds from now on, whatever happens to the member. Follows `Synced`.
+    /// Facts that are now durable, so that they survive any crash of the member. Follows `Synced`.
     Durable {
         node: NodeId,
         facts: Vec<Fact>,
@@ -258,7 +259,8 @@ pub enum TraceEvent {
         /// The extra delay of each listed link; all others have none.
         behind: Vec<((Endpoint, Endpoint), Span)>,
     },
-    /// A fault of a member took effect or ended. Faults that programs have to recognise have events of their own.
+    /// A fault of a member took effect or ended. If programs that read the trace must recognise a fault, that fault has
+    /// its own variant instead.
     Fault {
         node: NodeId,
         text: FaultText,
@@ -269,8 +271,8 @@ pub enum TraceEvent {
         what: Slow,
         by: Span,
     },
-    /// The safety phase is over: faults no longer reach these members. Links among them and links with all clients
-    /// work.
+    /// The safety phase is over: no more faults are injected into these members. Links among them and links with all
+    /// clients work.
     Healed {
         nodes: NodeSet,
     },
@@ -303,7 +305,7 @@ pub enum TraceEvent {
         client: u8,
         node: NodeId,
     },
-    /// A client has a connection.
+    /// A client's connection attempt has succeeded.
     Connected {
         client: u8,
         node: NodeId,

@@ -2,8 +2,8 @@
 //!
 //! The simulator records each change of the store when the first member has executed it. An answer that covers a range
 //! of revisions must hold exactly those recorded changes in the range that match the watch. This one comparison covers
-//! all guarantees: order, no repetition, no gap, whole revisions, and no progress ahead of an event. The changes
-//! themselves must be consistent: each replaces the entry that the previous change of its key wrote.
+//! all guarantees: order, no repetition, no gap, whole revisions, and no progress report beyond an undelivered event.
+//! The changes themselves must be consistent: each replaces the entry that the previous change of its key wrote.
 
 use super::{World, bank::is_bank_key, claims::is_claim_key, event_queue::Class, scheduled::Scheduled};
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 /// The longest time that a client takes to consume an answer.
 const CONSUMES_WITHIN: Span = Span::millis(20);
 
-/// The changes of the store, as the first member that executed them reports them.
+/// The changes of the store, as reported by the first member that executed them.
 #[derive(Debug)]
 pub struct ChangeLog {
     changes: Vec<Change>,
@@ -30,7 +30,7 @@ pub struct ChangeLog {
     /// Ranges of revisions that were compacted before they could be recorded. Each range includes its start and
     /// excludes its end.
     gaps: Vec<(Revision, Revision)>,
-    /// The keys that exist after the recorded changes. Unknown after a gap.
+    /// The keys that exist after the recorded changes; `None` after a gap, when they are unknown.
     entries: Option<BTreeMap<Vec<u8>, Entry>>,
     /// The changes of claims and transfers, which are not in the clients' history.
     left_out: LeftOut,
@@ -93,7 +93,7 @@ impl Default for ChangeLog {
 }
 
 impl ChangeLog {
-    /// The cluster begins with an empty store at a later revision.
+    /// Records that a restored cluster starts with an empty store at `revision`.
     pub fn begin(&mut self, revision: Revision) {
         self.gaps.push((self.next, revision));
         self.next = revision;
@@ -266,8 +266,8 @@ impl World {
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
-    /// A watch has ended. This is valid only if the events that it has not received yet were compacted; the client then
-    /// restarts the watch.
+    /// Checks a watch that has ended. A refusal is valid only if events that the watch has not received yet were
+    /// compacted; the client then restarts the watch.
     pub(super) fn watch_ended(&mut self, client_id: u8, watch: WatchId, why: &WatchEnd) {
         let client = &mut self.clients[usize::from(client_id)];
         let incarnation = client.incarnation;
@@ -287,7 +287,7 @@ impl World {
         }
     }
 
-    /// The clients whose watches lack events.
+    /// The clients with a watch that has not yet received all its events.
     pub(super) fn lagging_watchers(&self) -> impl Iterator<Item = u8> {
         let lacks = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
@@ -316,10 +316,10 @@ mod tests {
         }
     }
 
-    /// The changes of the store. Those of revision 3 belong together.
+    /// The changes of the store. The two changes at revision 3 come from one request.
     const EVENTS: [Event<'_>; 4] = [put(2, b"a"), put(3, b"b"), put(3, b"c"), put(4, b"d")];
 
-    /// A world in which these changes were made, and a watch of its first client from revision 2 on.
+    /// A world in which `EVENTS` were recorded, and in which the first client has a watch that starts at revision 2.
     fn watched() -> (World, WatchId) {
         let mut world = World::default();
         world.reset(&Scenario { seed: 7, ..Scenario::default() });

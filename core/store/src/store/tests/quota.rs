@@ -23,7 +23,7 @@ fn admit(harness: &Harness, operations: &[Operation<'_>]) -> Result<(), RequestE
     harness.store.check(Access::Write, &encode_list(operations))
 }
 
-/// A transaction whose condition holds.
+/// Checks the admission of a transaction whose condition holds.
 fn admit_branches(harness: &Harness, then: Operation<'_>, otherwise: Operation<'_>) -> Result<(), RequestError> {
     let (then, otherwise) = (encode_list(&[then]), encode_list(&[otherwise]));
     admit(

@@ -40,7 +40,7 @@ fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId 
     session
 }
 
-/// A key, and another one with a lease.
+/// A state with two keys, one of which has the given lease.
 fn state(lease: LeaseId) -> Machine<Store> {
     let mut machine = Machine::new(Store::default(), Span::secs(60));
     let grant = Operation::Grant { lease, ttl: TTL };
@@ -58,7 +58,7 @@ fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
     machine.service().get(key).unwrap().1.lease
 }
 
-/// The rest of a snapshot.
+/// The remaining bytes of a snapshot in progress.
 fn stream(mut snapshotting: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
     let mut stream = Vec::new();
     while !snapshotting.is_over() {
@@ -101,7 +101,7 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
     let mut backups = vec![state(LeaseId(7))];
     let mut last = (Revision(0), LeaseId::NONE, SessionId { index: Index::ZERO, position: 0 });
     for round in 0..40 {
-        // Restores follow each other within 20 microseconds, of old backups and of those of restored clusters.
+        // Restores are 20 microseconds apart. They use both the original backup and backups of restored clusters.
         let mut machine =
             started(&backups[round * 7 % 5 % backups.len()], RestoredLeases::Keep, NOON + 20 * round as u64);
         let (revision, lease) = (machine.revision(), lease_of(&machine, b"b"));
@@ -140,7 +140,7 @@ fn revisions_continue_above_backup_despite_wrong_clock() {
 
 #[test]
 fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
-    // The second id is the one that the counter begins with.
+    // The second id is the one at which the restored cluster's lease counter starts.
     for old in [LeaseId(7), LeaseId(NOON)] {
         let mut machine = started(&state(old), RestoredLeases::Keep, NOON);
         let (new, end) = (lease_of(&machine, b"b"), machine.log_time() + TTL);

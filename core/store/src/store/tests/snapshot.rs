@@ -16,7 +16,7 @@ fn stamp(millis: u64) -> Stamp {
     Stamp { time: Time::ZERO + Span::millis(millis), view: View { round: 1, node: NodeId(1) }, since: Index::ZERO }
 }
 
-/// A machine with random batches.
+/// A state machine that is fed random batches.
 struct Load<S> {
     machine: Machine<S>,
     history: ConfigurationHistory,
@@ -84,7 +84,7 @@ impl<S: Service> Load<S> {
         }
     }
 
-    /// Takes a snapshot in blocks of `size` bytes, and applies `between` batches between any two of them.
+    /// Takes a snapshot in blocks of `size` bytes, and applies `between` batches after each block.
     fn snapshot(&mut self, size: usize, between: u64) -> Vec<Vec<u8>> {
         let mut snapshot = Snapshotter::begin(&mut self.machine, &self.history);
         let mut blocks = vec![];

@@ -166,8 +166,8 @@ fn detects_leading_a_foreign_or_reused_view() {
     }
 }
 
-/// A batch that is not chosen yet may still become chosen, by the members that have accepted it together with those
-/// that may still accept it.
+/// A batch that is not chosen yet can still become chosen if the members that have accepted it, plus those that can
+/// still accept it, form a quorum.
 #[test]
 fn detects_conflict_with_batch_that_may_still_be_chosen() {
     let (old, new) = (view(1, N0), view(2, N2));
@@ -196,7 +196,8 @@ fn detects_unconfirmed_leader_read() {
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
     let ack = |view| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
-    // Each case has the events between the arrival of the read and its answer, and the tag that is answered.
+    // Each case gives the events between the read's arrival and its answer (a heartbeat acknowledgement, a restart),
+    // and the tag in the answer.
     for (followed, restarts, tag, valid) in [
         (Some(view), false, 5, true),
         (None, false, 5, false),
@@ -243,8 +244,8 @@ fn detects_unconfirmed_read_index() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
     let index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index };
-    // Each case says whether the leader is followed after the read arrived at n2, and which member then sends which
-    // read index.
+    // Each case says whether a follower acknowledges the leader's heartbeat after the read arrived at n2, and which
+    // member then sends which read index.
     for (followed, sender, reported, valid) in [
         (true, N0, Some(Index::ZERO), true),
         (false, N0, Some(Index::ZERO), false),
@@ -302,7 +303,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
     }
 }
 
-/// A client retries a read; the retry is refused and the first one is answered.
+/// A client retries a read; the retry is refused and the original read is answered.
 #[test]
 fn refused_retry_keeps_the_original_read_pending() {
     let (view, connection) = (view(1, N0), ConnectionId(3));
@@ -358,7 +359,8 @@ fn detects_proposal_beyond_the_window() {
 
 #[test]
 fn detects_duplicate_execution() {
-    // Where the same request occurs again: on another member, in another incarnation, or in the same one.
+    // Each case says where the same request is executed again: on another member, in another incarnation, or in the
+    // same one.
     for (node, index, position, restarted, valid) in [
         (N1, 1, 0, false, true),
         (N1, 2, 0, false, false),
@@ -435,7 +437,7 @@ fn detects_lease_read_after_earliest_expiry() {
 }
 
 #[test]
-fn stamps_continue_from_the_previous_one_in_small_steps() {
+fn each_stamp_is_at_most_one_step_above_the_previous_one() {
     for (stamp, valid) in [(100, true), (1_100, true), (99, false), (1_101, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);

@@ -85,7 +85,7 @@ fn detects_acceptance_outside_its_epoch() {
     }
 }
 
-/// n2 starts with an empty disk that has joined in place of its own.
+/// n2 starts with an empty disk that replaces its original disk.
 fn replaced() -> Fixture {
     let (mut test, _) = changed();
     test.ghost.joins(N2);
@@ -165,7 +165,7 @@ fn a_lease_ends_with_its_epoch() {
 
 #[test]
 fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
-    // Only n0 and n1 hold that entry.
+    // Only n0 and n1 hold the last entry of the epoch.
     for (reader, is_confirmed) in [(N2, true), (N1, false)] {
         let (mut test, _) = changed();
         test.ghost.received_request(

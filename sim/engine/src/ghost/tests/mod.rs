@@ -44,7 +44,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// All members have opened for the first time.
+    /// A fixture in which all members have started once.
     fn new(quorum: QuorumSpec) -> Fixture {
         let members = vec![N0, N1, N2];
         let (session_ttl, index_exclusivity) = (Span::secs(1), true);
@@ -70,7 +70,7 @@ impl Fixture {
         test
     }
 
-    /// `leader` leads `round` with the promise of `follower`.
+    /// A fixture in which `leader` was elected for `round` with the promise of `follower`.
     fn with_leader(leader: NodeId, follower: NodeId, round: u64) -> Fixture {
         let mut test = Fixture::new(QuorumSpec::Majority);
         test.elect(leader, follower, round, Vec::new());

@@ -20,7 +20,7 @@ impl Keyword for Power {
     const WORDS: &'static [(&'static str, Self)] = &[("process", Power(false)), ("power", Power(true))];
 }
 
-/// `a b | c d [oneway]`.
+/// The groups of a partition, written as `a b | c d [oneway]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sides {
     /// At least two disjoint groups.
@@ -91,7 +91,7 @@ impl Argument for Blocked {
     }
 }
 
-/// The part of a disk that rots.
+/// The part of a disk that a `rot` fault corrupts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RotPart {
     /// Part of the newest snapshot.
@@ -189,7 +189,8 @@ impl Argument for Shift {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Round(pub u64);
 
-/// Members ignore views with a higher round than [`View::ROUND_MAX`]. This leaves enough rounds for a run.
+/// Members ignore views with a higher round than [`View::ROUND_MAX`]. This limit is lower, to leave enough rounds for
+/// the rest of a run.
 const ROUND_MAX: u64 = View::ROUND_MAX - (1 << 20);
 
 impl Argument for Round {

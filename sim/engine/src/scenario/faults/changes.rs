@@ -11,7 +11,8 @@ use crate::scenario::{
 use iosdb_core::{Configuration, Epoch, Setting, Span};
 use std::fmt;
 
-/// `KEY=VALUE ...`: the settings that a change modifies, and its minimum level. Other settings stay unchanged.
+/// `KEY=VALUE ...`: the settings that a change modifies, and the compatibility level to which it raises the cluster.
+/// Other settings stay unchanged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
     pub values: Vec<Setting>,
@@ -91,7 +92,7 @@ pub struct Retry {
 }
 
 impl Retry {
-    /// The shortest interval. It limits the number of requests in a run.
+    /// The shortest allowed interval between requests. It limits the number of requests in a run.
     pub const EVERY_MIN: Span = Span::millis(1);
 }
 

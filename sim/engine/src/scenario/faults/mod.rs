@@ -1,7 +1,8 @@
 //! The table of faults: their syntax in a scenario.
 //!
 //! A row has the name of a fault, then its arguments, which parse, print and check themselves ([`Argument`]). A new row
-//! does not compile without its effect in `world/faults/`. `generator/single_faults.rs` puts it into random scenarios.
+//! does not compile until its effect is implemented in `world/faults/`. `generator/single_faults.rs` puts faults into
+//! random scenarios.
 
 mod arguments;
 mod changes;
@@ -76,11 +77,11 @@ faults! {
     /// Requests an orderly shutdown. A leader hands over its leadership first. `restart_after` counts from the end of
     /// the shutdown.
     "stop" Stop { node: Target, restart_after: Option<Span> }
-    /// An operator tells a node to hand over its leadership, to a given node or to one of its choice.
+    /// An operator tells a node to hand over its leadership, to a given node or to a successor that it chooses.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
     /// Starts a node that is down. It has no effect on a running node.
     "restart" Restart { node: Target }
-    /// The node processes no input. Messages and completions wait, and time continues.
+    /// The node processes no input. Messages and disk completions wait, and time continues.
     "pause" Pause { node: Target, lasting: FaultDuration }
     /// Ends a pause.
     "resume" Resume { node: Target }
@@ -90,10 +91,10 @@ faults! {
     /// Cuts a node off from all other members and from clients, in both directions.
     "isolate" Isolate { node: Target, lasting: FaultDuration }
     /// Messages sent on these links are lost from now on. Shapes that groups cannot express (a ring, a chain, a random
-    /// graph) are lists of links.
+    /// graph) are written as lists of links.
     "cut" Cut { links: Vec<(Endpoint, Endpoint)>, lasting: FaultDuration }
     /// Messages on these links wait, including those already in flight, and arrive in order and all at once when the
-    /// clog ends. New connections and the notice of broken ones are not affected.
+    /// clog ends. Opening connections and detecting broken ones are not affected.
     "clog" Clog { links: Vec<(Endpoint, Endpoint)>, lasting: FaultDuration }
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
@@ -105,10 +106,10 @@ faults! {
     /// The next disk operation that completes on the node fails with an I/O error. Its writes are readable, but no
     /// later sync makes them durable. The node stops itself; `restart_after` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
-    /// The node's disk has no space for a new file or a longer one. Creating a file fails and may leave a partial file.
+    /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
     /// Several such faults do not add up: there is space again when the first of them ends.
     ///
-    /// With `blocked`, the disk takes no writes at all, as after its directory was deleted or unmounted. The driver
+    /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
     "full" FillDisk { node: Target, blocked: Blocked, lasting: FaultDuration }
     /// Damages durable bytes of a node, as far as the fault budget allows. If the disk has no bytes of that kind, the
@@ -116,18 +117,18 @@ faults! {
     /// index, a keyed random choice selects the record.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
-    /// be a stable member. Without `disk beyond=on` this has no effect before the cluster is bootstrapped.
+    /// be a stable member. Without `disk beyond=on` this fault has no effect before the cluster is bootstrapped.
     "wipe" WipeDisk { node: NodeId }
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
-    /// undoes every write made since the fault began. Only allowed while every two quorums that must intersect have
-    /// another member in common.
+    /// undoes every write made since the fault began. Only allowed while every two quorums that must intersect share a
+    /// member other than this one.
     "lie" Lie { node: Target }
     /// Copies the node's data directory as it can be read at that moment.
     "copy" CopyDisk { node: Target }
-    /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. Allowed in two
-    /// cases: the restore is undetectable, and every two quorums that must intersect have another member in common; or
-    /// every other running member knows a later incarnation. In the second case the node has to stop itself, so it
-    /// cannot be a stable member.
+    /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. This is
+    /// allowed in two cases. Either the restore is undetectable, and every two quorums that must intersect share a
+    /// member other than this one. Or every other running member knows a later incarnation of the node. In the second
+    /// case the node has to stop itself, so it cannot be a stable member.
     "restore" RestoreDisk { node: Target }
     /// Sets the rate error of the node's clock.
     "skew" Skew { node: Target, ppm: Ppm }
@@ -136,13 +137,13 @@ faults! {
     "pause cX" PauseClient { client: ClientId, lasting: FaultDuration }
     /// All connections of a client break. It opens new ones and continues.
     "disconnect" Disconnect { client: ClientId }
-    /// A client's process dies with everything in flight (outcome unknown), and a new one replaces it with a new
-    /// session.
+    /// A client's process dies, and its pending operations end with an unknown outcome. A new process with a new
+    /// session replaces it.
     "crash cX" CrashClient { client: ClientId }
 
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
-    /// apart from one nanosecond for each reading, until the machine's clock has caught up.
+    /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
     "jump" Jump { node: Target, by: Shift, lasting: FaultDuration }
 
     /// An operator queries the status of a node, and sends it requests that it must refuse.
@@ -158,14 +159,15 @@ faults! {
     /// the fault, an operator asks the leader to promote the new disk to voter.
     "replace" Replace { node: NodeId, lasting: FaultDuration }
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
-    /// spare machines join with empty disks, a leader that is to be removed hands over, and the change is requested. A
-    /// change is requested only if the stable members still contain a quorum of each phase after it.
+    /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
+    /// is requested. A change is requested only if the stable members still contain a quorum of each phase after it.
     "members" Members { nodes: NodeSet, lasting: FaultDuration }
-    /// Repeats `change leader` until the cluster reaches the given epoch, by any change, or until the faults end.
+    /// Repeats `change leader` until the cluster reaches the given epoch (through this change or any other), or until
+    /// the faults end.
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
 
-    /// Clients start large writes round-robin, without waiting for earlier ones. `c0` takes part only if it is the only
-    /// client.
+    /// Clients take turns starting large writes, without waiting for earlier writes to finish. `c0` takes part only if
+    /// it is the only client.
     "load" Load { writes: Writes }
     /// Throttles the node's disk, or each of its links to other members, to this many bytes per second.
     "narrow" Narrow { node: Target, what: Slow, to: Rate, lasting: FaultDuration }
@@ -208,7 +210,7 @@ impl Action {
         self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.target()))
     }
 
-    /// How long the fault lasts, if it ends by itself.
+    /// How long the fault lasts, if it ends automatically.
     pub(crate) fn lasting(&self) -> Option<FaultDuration> {
         self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.lasting()))
     }

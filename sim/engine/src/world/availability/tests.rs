@@ -54,7 +54,7 @@ const CORE_RULES: [Case; 4] = [
 ];
 
 #[test]
-fn undisturbed_core_must_elect_a_leader_and_respond() {
+fn healthy_set_must_elect_a_leader_and_respond() {
     for (text, corrupt) in CORE_RULES {
         let (mut world, leader, other) = undisturbed();
         let now = world.now();
@@ -70,7 +70,7 @@ fn undisturbed_core_must_elect_a_leader_and_respond() {
 }
 
 #[test]
-fn follower_must_respond_even_without_a_core() {
+fn follower_must_respond_even_without_a_healthy_set() {
     let (mut world, _, other) = undisturbed();
     let now = world.now();
     (0..3).for_each(|id| world.availability.disturb(NodeId(id), now));

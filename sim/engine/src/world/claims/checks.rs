@@ -1,4 +1,5 @@
-//! The rules for claims, checked against what applications believe and against the changes of the store.
+//! The rules for claims (locks, leadership and semaphore permits), checked against what applications believe and
+//! against the changes of the store.
 //!
 //! - The number of clients that believe they hold a claim never exceeds the number of permits.
 //! - The key of a holder exists until the holder's deadline, and is gone once its release is acknowledged.
@@ -23,7 +24,7 @@ pub struct ClaimLog {
     /// For each holder: the last report that it received. The entry is removed when the client stops holding or dies.
     holders: BTreeMap<u8, Holding>,
     last_token: Revision,
-    /// The highest token in the guarded key.
+    /// The fencing token that was last written to the guarded key.
     last_write: u64,
     /// The keys of the queue with their values, oldest first.
     queue: Vec<Leader>,

@@ -1,8 +1,9 @@
 //! Clients that take turns with a lock, leadership or the permits of a semaphore, and clients that observe the leader.
 //!
 //! They run the real recipes on the real client. The holder of a lock writes with its fencing token, and a leader also
-//! proclaims growing numbers. [`checks`] has the rules. Once the cluster has healed, holders release at once. A waiter
-//! must then get its turn unless its requests keep failing, so a lost wake-up violates liveness.
+//! proclaims increasing numbers. [`checks`] has the rules. Once the cluster has healed, holders release at once. A
+//! waiter must then get its turn unless its requests keep failing, so a waiter that is never woken up counts as a
+//! liveness violation.
 
 mod checks;
 #[cfg(test)]
@@ -45,11 +46,11 @@ const OBSERVER_ID: u64 = 1 << 40;
 const WRITE_ID: u64 = ID_RANGE - 1;
 /// The longest time to live of a claim's lease.
 pub const LEASE_MAX: Span = Span::millis(1500);
-/// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a difference of
-/// 1 %, and the clocks of members use the rest.
+/// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a rate difference
+/// of 1 %; the remainder is left for the error of the members' clocks.
 const SKEW: i64 = 9000;
-/// In a healed cluster, a waiter gives up after this many failed requests. It might never succeed, because its lease
-/// may be shorter than a round trip.
+/// In a healed cluster, a waiter gives up after this many failed requests. Otherwise it might retry forever, because
+/// its lease may be shorter than a round trip.
 const FAILURES_MAX: u8 = 4;
 
 /// Whether this is one of the keys that only claims and their holders write.
@@ -71,7 +72,7 @@ pub struct Recipes {
 struct RunningRecipe<R> {
     recipe: R,
     clock: Clock,
-    /// The deadline for which a timer was set last.
+    /// The deadline of the most recently set timer.
     timer: Option<Time>,
 }
 
@@ -95,7 +96,7 @@ struct SimClaim {
 #[derive(Clone, Debug)]
 pub enum ClaimStep {
     Begin,
-    /// An input for the recipe whose range begins at this number.
+    /// An input for the recipe whose id range begins at this number.
     Input(u64, RecipeInput),
     /// The holder writes with its token.
     Write(Fence),
@@ -137,7 +138,7 @@ impl World {
         }
     }
 
-    /// A client's process has died. Its claim is no longer in use.
+    /// Drops the claim of a client whose process has died.
     pub(super) fn end_claims(&mut self, client_id: u8) {
         self.recipes(client_id).claim = None;
         self.stop_holding(client_id);
@@ -317,7 +318,8 @@ impl World {
             Report::Ended(end) => {
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::GivenUp);
-                // Only a lease that the scenario sets is checked. A random lease may be shorter than any round trip.
+                // A lost lease is checked only if the scenario sets its TTL. A random TTL might be shorter than any
+                // round trip.
                 if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
                     self.check_stability(|| format!("the lease of c{client_id}"));
                 }
@@ -343,7 +345,7 @@ impl World {
         }
     }
 
-    /// The application learns that it holds its claim. `holding.until` is in simulated time.
+    /// Called when the application learns that it holds its claim. `holding.until` is in simulated time.
     fn hold(&mut self, client_id: u8, id: u64, holding: Holding) {
         let workload = &self.scenario.workload;
         let (kind, compacts) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
@@ -447,7 +449,7 @@ impl World {
         } else if self.claim_log.has_stale_observer() {
             Some("an observer has not reported the last change of the leader")
         } else {
-            // If the leader is not a stable member, a member may never learn that a key is gone.
+            // If the leader is not a stable member, a stable member might never learn that a key is gone.
             (!self.leader_is_cut_off() && self.budget.core().iter().any(has_keys))
                 .then_some("the key of a claim is left")
         }

@@ -92,7 +92,8 @@ impl File {
                     crash_damage.entries += 1;
                     return;
                 }
-                // The entry survived without the size: the size is synced together with the content or not at all.
+                // The directory entry survived but the file size did not, because the size is synced only together with
+                // the content.
                 Persistence::Torn(bits) => self.truncate(bits % (self.size + 1)),
                 Persistence::Kept => {}
             },

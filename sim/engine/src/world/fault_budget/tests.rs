@@ -76,7 +76,7 @@ fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) ->
 }
 
 #[test]
-fn under_changes_the_clean_disks_contain_a_phase_2_quorum() {
+fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
     for (changes, damage) in [(false, "done"), (true, "forbidden")] {
         let mut budget = budget(QuorumSpec::AllIn, &[]);
         if changes {
@@ -88,7 +88,7 @@ fn under_changes_the_clean_disks_contain_a_phase_2_quorum() {
 }
 
 #[test]
-fn core_keeps_a_clean_phase1_quorum() {
+fn stable_members_keep_a_clean_phase1_quorum() {
     use {Damage::Bit, QuorumSpec::*, RotPart::Body};
     for (quorum, core, allowed) in
         [(Majority, &[0, 1, 2][..], 1), (AllIn, &[], 2), (OneIn, &[], 0), (Majority, &[1, 2], 1), (Fixed(1), &[], 0)]
@@ -100,14 +100,14 @@ fn core_keeps_a_clean_phase1_quorum() {
 }
 
 #[test]
-fn damage_outside_the_core_is_allowed() {
+fn damage_outside_the_stable_members_is_allowed() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden");
 }
 
 #[test]
-fn wipe_is_allowed_only_outside_the_core_after_bootstrap() {
+fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     let mut budget = budget(QuorumSpec::Majority, &[1, 2]);
     assert!(budget.may_wipe(N0, true));
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
@@ -202,7 +202,7 @@ fn with_eager_seals_a_record_may_rot_once_it_is_acknowledged() {
 }
 
 #[test]
-fn a_disk_may_lie_if_intersecting_quorums_share_another_member_too() {
+fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
     let is_safe = |nodes: u8, quorum, liars: &[u8]| {
         let members = (0..nodes).map(NodeId).collect();
         let draft = ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() };

@@ -1,4 +1,4 @@
-//! Changes of the configuration, asked for by an operator.
+//! Configuration changes that an operator requests.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -42,8 +42,8 @@ impl World {
         self.ghost.as_ref().map_or(Epoch::ZERO, |ghost| ghost.last_epoch())
     }
 
-    /// Asks a member for these settings. Even a change that alters nothing begins a new epoch. Returns false if there
-    /// is no such member, or if it is down or paused.
+    /// Asks a member to change the configuration to these settings. Even a change that alters nothing begins a new
+    /// epoch. Returns false if there is no such member, or if it is down or paused.
     fn request_settings(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
         let Some(roster) = self.roster_of(target) else { return false };
         let mut change = iosdb_core::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Asks for the change that carries out `edit`, if a change is needed. Half of the requests go to a random member,
-    /// which forwards them.
+    /// which forwards them to the leader.
     pub(super) fn ask_to_edit(&mut self, roster: &Roster, edit: &Edit, force: bool) {
         if let Ok(Some(change)) = roster.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];

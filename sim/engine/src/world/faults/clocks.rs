@@ -1,9 +1,9 @@
 //! Faults of clocks: rate errors and jumps.
 //!
-//! A node does not see every jump of its machine's clock, because its driver passes in a strictly monotonic clock.
-//! After a jump backward, time stands still for the node: timers are late, and leases and grants last longer than they
-//! should. A jump forward is visible: timers are early, log time jumps too if the node leads, and sessions expire. Both
-//! kinds of jump exceed the clock error that a lease assumes, so no scenario combines jumps and leases.
+//! A node never sees its machine's clock go back, because its driver passes in a strictly monotonic time. After a jump
+//! backward, time stands still for the node: timers are late, and leases and grants last longer than they should. A
+//! jump forward is visible: timers are early, log time jumps too if the node leads, and sessions expire. Both kinds of
+//! jump exceed the clock error that a lease assumes, so no scenario combines jumps and leases.
 
 use super::{Fault, Occurrence};
 use crate::{

@@ -1,5 +1,5 @@
-//! Faults of disks, including slow disks, and slow links. The longer implementations are in `lying_disk.rs` and
-//! `bit_rot.rs`.
+//! Faults of disks, including slow disks. Slow links are here too, because they share the `SlowDown` fault. The longer
+//! implementations are in `lying_disk.rs` and `bit_rot.rs`.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -82,7 +82,7 @@ impl Fault for FillDisk {
 }
 
 impl World {
-    /// From now on the disk blocks writes, or accepts them again. The node is notified.
+    /// Makes the disk block writes, or accept them again, and notifies the node.
     pub(in crate::world) fn block_disk(&mut self, id: NodeId, blocked: bool) {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];

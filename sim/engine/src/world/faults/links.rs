@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl World {
-    /// Begins to block links, given as pairs of sender and receiver, for the first time or again.
+    /// Blocks links, given as (sender, receiver) pairs. A recurring fault reactivates its existing block.
     fn block(&mut self, occurrence: Occurrence, counter: Counter, links: Vec<(u8, u8)>) -> bool {
         let block = BlockId(occurrence.line);
         if occurrence.nth == 0 {

@@ -60,7 +60,8 @@ impl World {
             }
         }
         if wanted.intersection(members).is_empty() {
-            // The leader must transfer leadership to a remaining member, so it is not removed until one exists.
+            // The leader must hand over to a member that stays. No current member stays, so the leader is not removed
+            // yet.
             remove.remove(roster.node);
         }
         let needs_quorum = roster.in_force.draft.quorum.describes_members() && wanted != members;
@@ -99,7 +100,7 @@ impl World {
         true
     }
 
-    /// A removed member stops permanently. Its machine may join again with an empty disk.
+    /// Stops a removed member permanently. Its machine may join again with an empty disk.
     pub(in crate::world) fn leave(&mut self, id: NodeId, epoch: Epoch) {
         let now = self.now();
         self.check(|ghost| ghost.leaves(now, id, epoch));

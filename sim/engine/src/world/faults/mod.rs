@@ -1,7 +1,7 @@
 //! The effects of faults on the world, and the code that begins, ends and repeats them.
 //!
-//! [`crate::scenario::faults`] declares the faults. Each has an `impl Fault` in the file of its kind, which also counts
-//! and describes it.
+//! [`crate::scenario::faults`] declares the faults. Each fault has an `impl Fault` in the file for its kind. That
+//! implementation also counts the fault and describes it in the trace.
 
 mod changes;
 mod clients;
@@ -30,7 +30,7 @@ pub(crate) trait Fault: fmt::Debug {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool;
 
     /// Ends the fault after the time in its [`FaultDuration`](crate::scenario::FaultDuration) field; faults without
-    /// that field never end by themselves. `last` is false if the fault recurs. Returns whether the fault can still
+    /// that field never end automatically. `last` is false if the fault recurs. Returns whether the fault can still
     /// recur: a heal ends a recurring partition permanently.
     fn end(&self, _world: &mut World, _occurrence: Occurrence, _last: bool) -> bool {
         unreachable!("{self:?} does not end by itself")
@@ -40,7 +40,7 @@ pub(crate) trait Fault: fmt::Debug {
 /// One occurrence of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Occurrence {
-    /// The position of its line in the plan.
+    /// The position of the fault's line in the plan.
     pub line: usize,
     /// The member that the fault applies to, and its incarnation at that moment; `None` if the fault has no target.
     target: Option<(NodeId, IncarnationNumber)>,

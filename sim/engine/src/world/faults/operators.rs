@@ -1,4 +1,4 @@
-//! Requests that no simulated client sends: those of operators, and those that a member must refuse.
+//! Requests that no simulated client sends: operator requests, and invalid requests that a member must refuse.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -18,7 +18,7 @@ use iosdb_store::Operation;
 
 /// The tag of every transfer command.
 pub(super) const TRANSFER_TAG: u64 = 0;
-/// Longer than any key that a store accepts.
+/// A key that is longer than any store accepts.
 const LONG_KEY: [u8; 8 << 10] = [b'k'; 8 << 10];
 
 impl Fault for Inspect {
@@ -72,7 +72,7 @@ impl World {
     /// reads are invalid.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
-            // Another service may accept the invalid payload.
+            // A service other than the store might accept this payload.
             ClientResponse::Read { .. } if self.subject.is_some() => return,
             ClientResponse::Read { .. } => {
                 return self.report_violation(Oracle::Read, format!("{node} evaluates an invalid read"));

@@ -1,5 +1,4 @@
-//! Tests that each overload oracle fires. A healthy run stops in the middle, and the test then imitates a faulty
-//! cluster.
+//! Tests that each overload oracle fires. Each test stops a healthy run midway, and then imitates a faulty cluster.
 
 use super::*;
 use bytes::Bytes;
@@ -31,7 +30,7 @@ fn advance_idle(world: &mut World, timeouts: u64, mut each: impl FnMut(&mut Worl
     }
 }
 
-/// A proposal of one fixed request. Batches with different times differ.
+/// A proposal of one fixed request. Different values of `time` give different batches.
 fn accept(time: u64) -> PeerMessage {
     let (session, payload) = (SessionId { index: Index(1), position: 0 }, Bytes::from(vec![0; 20_000]));
     let mut batch = BatchBuilder::default();
@@ -64,7 +63,7 @@ fn overload_must_use_half_of_the_bottleneck() {
 }
 
 #[test]
-fn service_must_resume_after_twice_the_time_of_the_backlog() {
+fn service_must_resume_within_a_bound_that_grows_with_the_backlog() {
     let mut world = loaded();
     // The bottleneck needs two election timeouts for this load.
     world.observe_load(Writes { writes: 10, value: 10_000, over: Span::ZERO });
