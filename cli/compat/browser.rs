@@ -2,7 +2,7 @@
 //! fast.
 //!
 //! Opened with `#selftest`, the page shows all events, counts the elements it draws, zooms, filters and searches, and
-//! writes the results into itself; the browser then prints the page.
+//! writes the results into its own DOM, which the browser then prints.
 //!
 //! This file is a test of the package `sim`, because only that package links the simulator.
 
@@ -60,13 +60,13 @@ fn draw(text: &str) -> Diagram {
 
 #[test]
 fn browser_draws_all_events() {
-    for (text, least) in [(BUSY, 5_000), (BROKEN, 50)] {
+    for (text, min_events) in [(BUSY, 5_000), (BROKEN, 50)] {
         let diagram = draw(text);
-        let seen = run_self_test(&html(&diagram));
-        assert!(diagram.size() >= least, "{} events", diagram.size());
-        assert_eq!(seen.events, diagram.size());
-        assert_eq!(seen.even, diagram.counts(), "with idle time shortened");
-        assert_eq!(seen.linear, diagram.counts(), "in true time");
+        let result = run_self_test(&html(&diagram));
+        assert!(diagram.size() >= min_events, "{} events", diagram.size());
+        assert_eq!(result.events, diagram.size());
+        assert_eq!(result.even, diagram.counts(), "with idle time shortened");
+        assert_eq!(result.linear, diagram.counts(), "on a linear time axis");
     }
 }
 
@@ -86,15 +86,15 @@ fn timed_handlers_of_a_large_page_are_quick() {
 fn run_self_test(page: &str) -> SelfTestResult {
     let browser = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
     let browser = browser.expect("Chromium is missing. To install the tools of these tests: cli/compat/install");
-    let folder = tempfile::tempdir().expect("a folder can be made");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let file = folder.path().join("page.html");
     std::fs::write(&file, page).expect("the page can be written");
     let mut printed = String::new();
     // On an overloaded machine the browser may fail to start or time out, and then prints nothing.
     for _ in 0..3 {
-        let dom = dump(browser, &folder.path().join("profile"), &file);
+        let dom = dump_dom(browser, &folder.path().join("profile"), &file);
         if let Some((_, rest)) = dom.split_once("<pre id=\"selftest\">") {
-            let (json, _) = rest.split_once("</pre>").expect("an element ends");
+            let (json, _) = rest.split_once("</pre>").expect("the element has a closing tag");
             return serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"));
         }
         printed = dom;
@@ -102,11 +102,11 @@ fn run_self_test(page: &str) -> SelfTestResult {
     panic!("the page did not test itself: {}", &printed[..printed.len().min(2000)]);
 }
 
-fn dump(browser: &str, profile: &Path, file: &Path) -> String {
-    let quiet = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-sync \
+fn dump_dom(browser: &str, profile: &Path, file: &Path) -> String {
+    let flags = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-sync \
                  --disable-background-networking --disable-component-update --disable-dev-shm-usage";
     let output = Command::new(browser)
-        .args(quiet.split_whitespace())
+        .args(flags.split_whitespace())
         .arg(format!("--user-data-dir={}", profile.display()))
         .args(["--window-size=1500,950", "--virtual-time-budget=5000", "--dump-dom"])
         .arg(format!("file://{}#selftest", file.display()))

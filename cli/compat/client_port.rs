@@ -1,4 +1,4 @@
-//! With only `peer` and `client` in its configuration, a member serves all kinds of clients at the client port.
+//! With only `peer` and `client` in its configuration, a member serves all kinds of clients on the client port.
 
 use crate::{
     etcdctl::etcdctl_at,

@@ -9,8 +9,8 @@ use std::{fs, path::Path, process::Command};
 
 const PAGE: &str = include_str!("../../docs/etcd-clients.md");
 
-/// Runs the page's program in one language, with the address of a cluster. `command` builds the command that runs the
-/// program's text.
+/// Runs the page's example for `language` against a new cluster. `command` builds the command that runs the example's
+/// source code.
 fn run(language: &'static str, greeting: &str, command: impl FnOnce(&Path, String) -> Command) {
     let cluster = Cluster::start(3, "");
     cluster.leader();

@@ -18,7 +18,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A member of etcd.
+/// A running etcd server.
 pub struct Etcd {
     pub address: String,
     url: String,
@@ -169,13 +169,13 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let lease = ios.ios(&["lease", "grant", "600s"]).trim().to_owned();
     ios.ios(&["put", "leased", "1", "--lease", &lease]);
     ios.ios(&["txn", "delete a-deleted; put changed 2; delete z-deleted"]);
-    let last = revision(&ios);
+    let ios_revision = revision(&ios);
     let refused = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
     assert!(refused.status.code() == Some(4) && String::from_utf8_lossy(&refused.stderr).contains("add --replace"));
 
     let steps = PAGE.split_once("## The way back").unwrap().1.split("```sh\n").skip(1).take(2);
     let steps: Vec<&str> = steps.flat_map(|block| block.split_once("   ```").unwrap().0.lines()).collect();
-    let [export, save, move_away, restore] = steps[..] else { panic!("other commands: {steps:?}") };
+    let [export, save, move_away, restore] = steps[..] else { panic!("unexpected commands: {steps:?}") };
     let run = |line: &str| {
         let line = line.replace("10.0.0.7", &address.to_string()).replace("/var/lib/etcd", "etcd");
         let output = shell(&ios, &line).output().unwrap();
@@ -184,22 +184,22 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     };
     tool("etcdutl");
     let exported = run(export);
-    let number = exported.split_whitespace().rev().nth(1).unwrap();
+    let revision_bump = exported.split_whitespace().rev().nth(1).unwrap();
     run(save);
     drop(etcd);
     run(move_away);
-    run(&restore.replace(" N ", &format!(" {number} ")));
+    run(&restore.replace(" N ", &format!(" {revision_bump} ")));
 
     let etcd = Etcd::start(address, ios.root.path());
     assert_eq!(etcd.ask(&["get", "", "--prefix"]), "changed\n2\nleased\n1\nsame\n1\n");
     assert!(etcd.ask(&["lease", "timetolive", &lease, "--keys"]).contains("[leased]"));
     let written: serde_json::Value = serde_json::from_str(&etcd.ask(&["put", "new", "1", "-w", "json"])).unwrap();
-    assert!(written["header"]["revision"].as_u64().unwrap() > last);
-    let resumed = etcd.ask(&["watch", "new", "--rev", &(last + 1).to_string()]);
+    assert!(written["header"]["revision"].as_u64().unwrap() > ios_revision);
+    let resumed = etcd.ask(&["watch", "new", "--rev", &(ios_revision + 1).to_string()]);
     assert!(resumed.contains("compacted"), "{resumed}");
 
-    // A second export must not ask to bump etcd's revision by the full revision of Ios again. After a restore, etcd's
-    // revision would then soon exceed 2^53.
-    let again: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
-    assert!(again["bump_revision"].as_u64().unwrap() < last / 100, "{again}");
+    // A second export must not ask for another bump by Ios's full revision. Otherwise, after a restore, etcd's revision
+    // would soon exceed 2^53.
+    let second_export: serde_json::Value = serde_json::from_str(&run(&format!("{export} -o json"))).unwrap();
+    assert!(second_export["bump_revision"].as_u64().unwrap() < ios_revision / 100, "{second_export}");
 }

@@ -22,11 +22,11 @@ pub fn directory() -> String {
     require(&mut python(&["-c", program])).trim().to_owned()
 }
 
-/// Runs the tests at `location` except for those in `left_out` and the known failures.
-fn check(suite: &str, left_out: &[&str], mut pytest: Command, location: &[&str]) {
-    let known = EXCEPTIONS.lines().filter_map(|line| line.strip_prefix(suite)?.split_whitespace().next());
-    let left_out: Vec<&str> = left_out.iter().copied().chain(known).collect();
-    pytest.args(["-k", &format!("not ({})", left_out.join(" or "))]).args(location);
+/// Runs the tests at `location` except for those in `skipped` and the known failures.
+fn check(suite: &str, skipped: &[&str], mut pytest: Command, location: &[&str]) {
+    let known_failures = EXCEPTIONS.lines().filter_map(|line| line.strip_prefix(suite)?.split_whitespace().next());
+    let skipped: Vec<&str> = skipped.iter().copied().chain(known_failures).collect();
+    pytest.args(["-k", &format!("not ({})", skipped.join(" or "))]).args(location);
     let Output { status, stdout, .. } = pytest.output().unwrap();
     let printed = String::from_utf8_lossy(&stdout);
     assert!(status.success() && printed.contains("passed"), "{printed}");
@@ -34,16 +34,16 @@ fn check(suite: &str, left_out: &[&str], mut pytest: Command, location: &[&str])
 
 const PYTEST: [&str; 7] = ["-m", "pytest", "-q", "-p", "no:cacheprovider", "-o", "addopts="];
 
-/// etcd3gw, the client of OpenStack, speaks JSON, and its tests connect only to `localhost`. Two tests that watch for
+/// etcd3gw, OpenStack's etcd client, speaks JSON, and its tests connect only to `localhost`. Two tests that watch for
 /// many seconds are skipped.
 #[test]
 fn the_tests_of_etcd3gw_pass() {
     directory();
-    // This port is one higher than the port of the test for loopback host names.
+    // One above the port that the test of loopback host names uses.
     let port = 10_001 + std::process::id() % 10_000;
     let mut cluster = Cluster::prepare_as(1, |addresses| {
-        let own = addresses[0];
-        format!("[[member]]\nid = 0\npeer = \"{own}:7100\"\nclient = \"{own}:7200\"\netcd = \"127.0.0.1:{port}\"\n")
+        let host = addresses[0];
+        format!("[[member]]\nid = 0\npeer = \"{host}:7100\"\nclient = \"{host}:7200\"\netcd = \"127.0.0.1:{port}\"\n")
     });
     cluster.start_member(0);
     cluster.leader();

@@ -1,4 +1,4 @@
-//! Runs `etcdctl` against a cluster of Ios.
+//! Runs `etcdctl` against an Ios cluster.
 
 use crate::{
     fixture::{
@@ -21,7 +21,7 @@ fn etcdctl(cluster: &Cluster, members: &[u8], arguments: &[&str]) -> Command {
     etcdctl_at(&endpoints.join(","), arguments)
 }
 
-/// Runs `etcdctl` with these endpoints.
+/// A command that runs `etcdctl` against these endpoints.
 pub fn etcdctl_at(endpoints: &str, arguments: &[&str]) -> Command {
     let mut command = tool("etcdctl");
     command.args(["--endpoints", endpoints]).args(arguments).env("ETCDCTL_API", "3");
@@ -30,7 +30,7 @@ pub fn etcdctl_at(endpoints: &str, arguments: &[&str]) -> Command {
 }
 
 /// Runs a command with `input` on stdin, and returns its stdout and stderr.
-fn printed(mut command: Command, input: &str) -> String {
+fn output_of(mut command: Command, input: &str) -> String {
     let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
@@ -78,7 +78,7 @@ const CLUSTER: [(&str, &str); 11] = [
 /// Runs `etcdctl` with these space-separated arguments. `''` stands for an empty argument.
 fn ask(cluster: &Cluster, arguments: &str, input: &str) -> String {
     let words: Vec<&str> = arguments.split(' ').map(|word| if word == "''" { "" } else { word }).collect();
-    printed(etcdctl(cluster, &[0, 1, 2], &words), input)
+    output_of(etcdctl(cluster, &[0, 1, 2], &words), input)
 }
 
 fn check(cluster: &Cluster, arguments: &str, expected: &str) {
@@ -102,7 +102,7 @@ fn etcdctl_commands_work() {
     delete_a_secret(&cluster);
     let snapshot = cluster.root.path().join("snapshot");
     let save = etcdctl(&cluster, &[0], &["snapshot", "save", snapshot.to_str().unwrap()]);
-    assert!(printed(save, "").contains("saved"));
+    assert!(output_of(save, "").contains("saved"));
     assert!(has_no_secret(&snapshot));
     let restored = restored(1, &snapshot, &[]);
     assert_eq!(restored.ios(&["get", "s"]), "1\n");
@@ -121,7 +121,7 @@ fn etcdctl_lease_commands_work() {
     check(&format!("lease keep-alive --once {lease}"), "keepalived with TTL(100)");
     check("lease list", lease);
     check(&format!("lease revoke {lease}"), "revoked");
-    assert!(!ask(&cluster, "get e -w json", "").contains("count"), "the key of the lease is gone");
+    assert!(!ask(&cluster, "get e -w json", "").contains("count"), "the leased key is gone");
     check(&format!("lease timetolive {lease}"), "already expired");
     check("put e 1 --lease=123", "requested lease not found");
 }
@@ -131,8 +131,8 @@ fn etcdctl_transfers_leadership() {
     let cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let target = (leader + 1) % 3;
-    // The id of a member is its number plus one, in hexadecimal.
-    let moved = printed(etcdctl(&cluster, &[0, 1, 2], &["move-leader", &(target + 1).to_string()]), "");
+    // etcdctl's member id is the Ios member id plus one, in hexadecimal.
+    let moved = output_of(etcdctl(&cluster, &[0, 1, 2], &["move-leader", &(target + 1).to_string()]), "");
     assert!(moved.contains("Leadership transferred"), "{moved}");
     eventually("the target leads", || cluster.leader() == target);
 }
@@ -152,16 +152,16 @@ fn a_watch_loses_nothing_when_the_leader_dies() {
         }
         let put = etcdctl(&cluster, &others, &["put", "k", &number.to_string()]);
         eventually("a put succeeds", || {
-            let mut again = Command::new(put.get_program());
-            again.args(put.get_args()).envs(put.get_envs().filter_map(|(name, value)| Some((name, value?))));
-            again.output().unwrap().status.success()
+            let mut attempt = Command::new(put.get_program());
+            attempt.args(put.get_args()).envs(put.get_envs().filter_map(|(name, value)| Some((name, value?))));
+            attempt.output().unwrap().status.success()
         });
     }
     let mut last = -1;
     for line in lines.map(Result::unwrap) {
         // An event is three lines: what happened, the key, and the value.
         let Ok(number) = line.parse::<i32>() else { continue };
-        // A put without an answer is retried, so it may occur twice.
+        // An unanswered put is retried, so it may occur twice.
         assert!(number == last || number == last + 1, "{number} after {last}");
         last = number;
         if number == 39 {
@@ -187,14 +187,14 @@ fn locks_of_etcdctl_and_ios_exclude_each_other() {
     for mut holder in holders {
         let mut holder = Process(holder.spawn().unwrap());
         eventually("the lock is held", || held.exists());
-        let mine = lock(&["x", "--wait", "300ms", "--", "true"]).output().unwrap();
-        assert_eq!(mine.status.code(), Some(9), "the lock was not obtained in time");
-        let mut other = Process(etcdctl(&cluster, &[0], &["lock", "x", "echo", "mine"]).spawn().unwrap());
+        let attempt = lock(&["x", "--wait", "300ms", "--", "true"]).output().unwrap();
+        assert_eq!(attempt.status.code(), Some(9), "the lock was not obtained in time");
+        let mut waiter = Process(etcdctl(&cluster, &[0], &["lock", "x", "echo", "mine"]).spawn().unwrap());
         std::thread::sleep(std::time::Duration::from_millis(300));
-        assert!(other.0.try_wait().unwrap().is_none(), "the lock is not free");
+        assert!(waiter.0.try_wait().unwrap().is_none(), "the lock is not free");
         fs::remove_file(&held).unwrap();
         assert!(holder.0.wait().unwrap().success());
-        assert!(other.0.wait().unwrap().success());
+        assert!(waiter.0.wait().unwrap().success());
     }
     assert_success(&lock(&["x", "--", "true"]).output().unwrap());
 }
@@ -214,12 +214,12 @@ fn clients_with_a_certificate_use_tls() {
         let endpoint = format!("https://{}", cluster.etcd_address(0));
         let mut command = etcdctl_at(&endpoint, &["--cacert", &ca, "--dial-timeout", "2s"]);
         command.args(certificates).args(arguments.split(' '));
-        printed(command, "")
+        output_of(command, "")
     };
-    let mine = ["--cert", &cert, "--key", &key];
-    assert_eq!(ask(&mine, "put a 1"), "OK\n");
-    assert!(ask(&mine, "member list").contains(&format!("https://{}", cluster.etcd_address(2))));
-    assert_eq!(ask(&mine, "endpoint health --cluster").matches("is healthy").count(), 3);
+    let client_cert = ["--cert", &cert, "--key", &key];
+    assert_eq!(ask(&client_cert, "put a 1"), "OK\n");
+    assert!(ask(&client_cert, "member list").contains(&format!("https://{}", cluster.etcd_address(2))));
+    assert_eq!(ask(&client_cert, "endpoint health --cluster").matches("is healthy").count(), 3);
     let refused = ask(&[], "get a");
     assert!(refused.contains("rror"), "without a certificate: {refused}");
 
@@ -229,7 +229,7 @@ fn clients_with_a_certificate_use_tls() {
     let mut answer = Vec::new();
     let _ = plain.read_to_end(&mut answer);
     assert!(!answer.starts_with(b"HTTP"), "{}", String::from_utf8_lossy(&answer));
-    assert_eq!(ask(&mine, "get a --print-value-only"), "1\n");
+    assert_eq!(ask(&client_cert, "get a --print-value-only"), "1\n");
     // The `ios` commands use another port, so they need no certificate.
     cluster.ios(&["health"]);
 }
@@ -238,11 +238,11 @@ fn clients_with_a_certificate_use_tls() {
 fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     let mut cluster = Cluster::start(3, "");
     // The leader notices the lost quorum only after a timeout.
-    let left = cluster.leader();
+    let survivor = cluster.leader();
     let lease = cluster.ios(&["lease", "grant", "600s"]);
     cluster.ios(&["put", "a", "kept"]);
-    (0..3).filter(|id| *id != left).for_each(|id| cluster.kill(id));
-    let ask = |arguments: &[&str]| etcdctl(&cluster, &[left], arguments);
+    (0..3).filter(|id| *id != survivor).for_each(|id| cluster.kill(id));
+    let ask = |arguments: &[&str]| etcdctl(&cluster, &[survivor], arguments);
     // This command has no timeout.
     let mut list = Process(ask(&["lease", "list"]).spawn().unwrap());
     eventually("the leases are listed", || list.0.try_wait().unwrap().is_some());
@@ -252,7 +252,7 @@ fn a_member_without_a_quorum_serves_snapshots_leases_and_watches() {
     assert!(fs::read(file).unwrap().windows(4).any(|part| part == b"kept"));
     // `etcdctl watch` requires a leader, so this watch uses HTTP directly.
     let body = r#"{"create_request":{"key":"Yg=="}}{"create_request":{"key":"YQ==","start_revision":1}}"#;
-    let mut socket = connect(cluster.etcd_address(left));
+    let mut socket = connect(cluster.etcd_address(survivor));
     write!(socket, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
     let mut lines = BufReader::new(socket).lines().map(Result::unwrap).filter(|line| line.starts_with('{'));
     for expected in ["\"created\":true", "\"created\":true", "a2VwdA=="] {
@@ -266,9 +266,9 @@ fn etcdctl_adds_and_removes_members() {
     cluster.ios(&["put", "a", "1"]);
     let endpoint = cluster.etcd_address(0).to_string();
     let etcdctl = |arguments: &[&str]| etcdctl_at(&endpoint, arguments).output().unwrap();
-    let early = etcdctl(&["member", "add", "n3", "--peer-urls", "http://127.0.0.1:1"]);
-    let why = String::from_utf8_lossy(&early.stderr);
-    assert!(!early.status.success() && why.contains("ios serve --id 3 ") && why.contains(" --join "), "{why}");
+    let before_join = etcdctl(&["member", "add", "n3", "--peer-urls", "http://127.0.0.1:1"]);
+    let why = String::from_utf8_lossy(&before_join.stderr);
+    assert!(!before_join.status.success() && why.contains("ios serve --id 3 ") && why.contains(" --join "), "{why}");
 
     let new = join(&mut cluster);
     assert_success(&etcdctl(&["member", "add", "n3", "--peer-urls", &format!("http://{}", cluster.peer_address(new))]));

@@ -44,7 +44,7 @@ impl SmallDisk {
     }
 
     /// Moves the data of a stopped member to this disk, leaves a symbolic link, and returns the new path.
-    fn take_data(&self, cluster: &Cluster, id: u8) -> PathBuf {
+    fn move_data_here(&self, cluster: &Cluster, id: u8) -> PathBuf {
         let (old, new) = (cluster.data(id), self.0.0.join("data"));
         assert_success(&Command::new("cp").arg("-a").arg(&old).arg(&new).output().unwrap());
         fs::remove_dir_all(&old).unwrap();
@@ -62,8 +62,8 @@ impl SmallDisk {
         filler
     }
 
-    fn remount(&self, how: &str) {
-        let output = tool("mount").args(["-o", &format!("remount,{how}")]).arg(&self.0.0).output().unwrap();
+    fn remount(&self, mode: &str) {
+        let output = tool("mount").args(["-o", &format!("remount,{mode}")]).arg(&self.0.0).output().unwrap();
         assert_success(&output);
     }
 }
@@ -75,7 +75,7 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
     let mut advised = AdvisedCluster::new();
     advised.cluster.kill(0);
-    disk.take_data(&advised.cluster, 0);
+    disk.move_data_here(&advised.cluster, 0);
     advised.cluster.start_member(0);
     advised.recover("a member is on a disk of its own");
     let filler = disk.fill();
@@ -92,7 +92,7 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
 fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     let mut cluster = Cluster::prepare(1, "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n");
     let disk = SmallDisk::mount(&cluster.root.path().join("disk"), 9 << 20);
-    let data = disk.take_data(&cluster, 0);
+    let data = disk.move_data_here(&cluster, 0);
     cluster.start_member(0);
     cluster.ios(&["put", "a", "1"]);
     cluster.signal(0, Signal::TERM);
@@ -123,28 +123,28 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     drop(cluster);
 }
 
-/// Starts the only member with its data in the subdirectory `n0` of the path `through`.
-fn start_through(cluster: &mut Cluster, through: &Path) {
-    symlink(through.join("n0"), cluster.data(0)).unwrap();
+/// Starts the only member with its data in the subdirectory `n0` of `parent`.
+fn start_with_data_in(cluster: &mut Cluster, parent: &Path) {
+    symlink(parent.join("n0"), cluster.data(0)).unwrap();
     cluster.start_member(0);
     cluster.ios(&["put", "a", "1"]);
 }
 
-/// A cluster of one stopped member, and the directory `above` into which its data was moved.
-fn with_data_below() -> (Cluster, PathBuf) {
+/// A cluster of one stopped member, and the directory into which its data directory was moved.
+fn cluster_with_moved_data() -> (Cluster, PathBuf) {
     let cluster = Cluster::prepare(1, "");
-    let above = cluster.root.path().join("above");
-    fs::create_dir(&above).unwrap();
-    fs::rename(cluster.data(0), above.join("n0")).unwrap();
-    (cluster, above)
+    let parent = cluster.root.path().join("above");
+    fs::create_dir(&parent).unwrap();
+    fs::rename(cluster.data(0), parent.join("n0")).unwrap();
+    (cluster, parent)
 }
 
 #[test]
 fn member_notices_a_data_directory_hidden_by_a_mount() {
     for (covered, cause) in [(".", "nothing is at"), ("n0", "another directory is at")] {
-        let (mut cluster, above) = with_data_below();
-        start_through(&mut cluster, &above);
-        let mount = Mount::new(&["-t", "tmpfs", "ios-test"], &above.join(covered).components().collect::<PathBuf>());
+        let (mut cluster, parent) = cluster_with_moved_data();
+        start_with_data_in(&mut cluster, &parent);
+        let mount = Mount::new(&["-t", "tmpfs", "ios-test"], &parent.join(covered).components().collect::<PathBuf>());
         eventually(cause, || cluster.log(0).contains(cause));
         drop(mount);
         cluster.ios(&["put", "a", "2"]);
@@ -153,11 +153,11 @@ fn member_notices_a_data_directory_hidden_by_a_mount() {
 
 #[test]
 fn member_notices_that_its_data_directory_was_unmounted() {
-    let (mut cluster, above) = with_data_below();
-    let bound = cluster.root.path().join("bound");
-    fs::create_dir(&bound).unwrap();
-    let mount = Mount::new(&["--bind", above.to_str().unwrap()], &bound);
-    start_through(&mut cluster, &bound);
+    let (mut cluster, parent) = cluster_with_moved_data();
+    let mount_point = cluster.root.path().join("bound");
+    fs::create_dir(&mount_point).unwrap();
+    let mount = Mount::new(&["--bind", parent.to_str().unwrap()], &mount_point);
+    start_with_data_in(&mut cluster, &mount_point);
     assert!(!doctor(&cluster).contains("is gone"));
     drop(mount);
     eventually("the member notices", || cluster.log(0).contains("nothing is at"));
@@ -171,7 +171,7 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     });
     let hosts = cluster.root.path().join("hosts");
     fs::write(&hosts, "127.0.0.1 localhost\n").unwrap();
-    // The member gets another `/etc/hosts`, in a mount namespace of its own.
+    // The member sees a different `/etc/hosts`, in its own mount namespace.
     let (mut unshare, serve) = (tool("unshare"), cluster.command(&["serve"]));
     clean(&mut unshare);
     unshare.args(["--mount", "sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$@\""]).arg(&hosts);

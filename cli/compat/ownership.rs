@@ -12,7 +12,7 @@ use crate::{
 use rustix::process::Signal;
 use std::{os::unix::fs::chown, process::Command};
 
-fn files_of_root(cluster: &Cluster) -> String {
+fn root_owned_files(cluster: &Cluster) -> String {
     code_and_text(Command::new("find").arg(cluster.root.path()).args(["-user", "0", "-not", "-name", "*.backup"])).1
 }
 
@@ -41,7 +41,7 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
     assert!(code == 2 && text.contains("does not belong to a member") && !text.contains("chown"), "{text}");
     assert_eq!(as_root("backup a.backup").0, 0);
 
-    // The command that the doctor prints works for root.
+    // The command that the doctor prints works when root runs it.
     let report = iosdb_client::driver::ask_report(cluster.client_address(1), iosdb_core::Span::secs(15)).unwrap();
     let pid = report.launches[&report.status.node].stop.strip_prefix("kill ").unwrap().parse().unwrap();
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
@@ -59,7 +59,7 @@ fn root_leaves_no_files_in_the_directory_of_a_service() {
         let (code, text) = as_root(line);
         assert!(code == 0 && text.contains("belong to user 61234"), "{line}: {text}");
     }
-    assert_eq!(files_of_root(&cluster), "");
+    assert_eq!(root_owned_files(&cluster), "");
 }
 
 #[test]
@@ -71,5 +71,5 @@ fn error_names_a_root_owned_file_and_the_repair_command() {
     let (_, text) = code_and_text(&mut as_service(&program, &serve));
     assert!(text.contains("identity belongs to user root") && text.contains("runs as user 61234"), "{text}");
     assert!(shell(text.lines().last().unwrap()).wait_for_success(), "{text}");
-    assert_eq!(files_of_root(&cluster), "");
+    assert_eq!(root_owned_files(&cluster), "");
 }

@@ -1,4 +1,4 @@
-//! Checks a real member's metrics and the alert rules with the tools of Prometheus.
+//! Checks a real member's metrics and the alert rules with Prometheus's own tools.
 
 use crate::{
     fixture::{Cluster, Process, assert_success, http::get, own_address, pages::alert_of},
@@ -20,7 +20,7 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// `jobs` is the list `scrape_configs` in YAML.
+    /// `jobs` is the YAML list for `scrape_configs`.
     pub fn start(directory: &Path, jobs: &str) -> Self {
         let config = format!("global: {{scrape_interval: 1s}}\nscrape_configs:\n{jobs}");
         fs::write(directory.join("prometheus.yml"), config).unwrap();
@@ -49,7 +49,7 @@ fn series(instance: u8, name: &str, values: &str) -> (String, String) {
     (format!("{name}{{job=\"ios\",instance=\"n{instance}\",{labels}"), values)
 }
 
-/// Checks whether an alert fires after these series have run for over an hour, with one value per minute.
+/// Checks whether an alert fires given over an hour of these series, with one sample per minute.
 fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
     let input: Vec<_> = series.iter().map(|(series, values)| json!({"series": series, "values": values})).collect();
     let expression = format!("group(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}})");
@@ -63,7 +63,7 @@ fn assert_alert(alert: &str, series: &[(String, String)], fires: bool) {
 
 #[test]
 fn alerts_compare_the_members() {
-    for (alert, own, normal, odd) in [
+    for (alert, metric, normal, deviant) in [
         ("IosOtherCluster", "ios_cluster_info{cluster_id=\"a\"}", "1", ("ios_cluster_info{cluster_id=\"b\"}", "1")),
         ("IosVersionsDiffer", "ios_build_info{version=\"1\"}", "1", ("ios_build_info{version=\"2\"}", "1")),
         ("IosAddressesDiffer", "ios_addresses_checksum", "7", ("ios_addresses_checksum", "8")),
@@ -73,13 +73,13 @@ fn alerts_compare_the_members() {
         ("IosClockOff", "ios_time_seconds", "0+60x70", ("ios_time_seconds", "2+60x70")),
         ("IosMemberDown", "up", "1", ("up", "0")),
     ] {
-        let with = |(name, values)| {
-            let rest = [("ios_has_leader", "1"), ("ios_members", "2"), ("ios_commit_index", "9000")];
-            let rest = rest.into_iter().map(|(name, value)| series(1, name, value));
-            rest.chain([series(0, own, normal), series(1, name, values)]).collect::<Vec<_>>()
+        let with_second_member = |(name, values)| {
+            let common = [("ios_has_leader", "1"), ("ios_members", "2"), ("ios_commit_index", "9000")];
+            let common = common.into_iter().map(|(name, value)| series(1, name, value));
+            common.chain([series(0, metric, normal), series(1, name, values)]).collect::<Vec<_>>()
         };
-        assert_alert(alert, &with((own, normal)), false);
-        assert_alert(alert, &with(odd), true);
+        assert_alert(alert, &with_second_member((metric, normal)), false);
+        assert_alert(alert, &with_second_member(deviant), true);
     }
     for (id, fires) in [("0", true), ("1", false)] {
         assert_alert("IosOtherMember", &[series(0, "ios_member_id", "0"), series(1, "ios_member_id", id)], fires);

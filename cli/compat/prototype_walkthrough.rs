@@ -8,12 +8,12 @@ use std::{fs, path::Path, process::Stdio};
 
 const PAGE: &str = include_str!("../../docs/prototype.md");
 /// The shell prints this line after the output of each command.
-const MARK: &str = "-- next --";
+const SEPARATOR: &str = "-- next --";
 
 /// The fenced blocks of one language.
 fn blocks(language: &str) -> Vec<&'static str> {
-    let begin = format!("```{language}\n");
-    PAGE.split(&begin).skip(1).map(|rest| rest.split("```").next().expect("a split has a first part")).collect()
+    let opening_fence = format!("```{language}\n");
+    PAGE.split(&opening_fence).skip(1).map(|rest| rest.split("```").next().expect("a split has a first part")).collect()
 }
 
 /// All commands with their expected output, in order.
@@ -34,14 +34,14 @@ fn prototype_page_transcript_matches() {
     let address = own_address().to_string();
     fs::write(root.path().join("workload.conf"), blocks("ini").concat()).unwrap();
     // Like the built-in configuration, but with an address that only this test uses.
-    let single = format!("[[member]]\nid = 0\npeer = \"{address}:8090\"\nclient = \"{address}:8080\"\n");
-    fs::write(root.path().join("single.toml"), single).unwrap();
+    let config = format!("[[member]]\nid = 0\npeer = \"{address}:8090\"\nclient = \"{address}:8080\"\n");
+    fs::write(root.path().join("single.toml"), config).unwrap();
     let steps = steps();
     let mut script = "trap 'kill -9 $(jobs -p) 2> /dev/null' EXIT\n".to_owned();
     for (command, _) in &steps {
         let command = command.replace("127.0.0.1", &address);
         let command = command.replace("config example", &format!("config example --host {address}"));
-        script.push_str(&format!("{command}\necho '{MARK}'\n"));
+        script.push_str(&format!("{command}\necho '{SEPARATOR}'\n"));
     }
 
     tool("curl");
@@ -52,7 +52,7 @@ fn prototype_page_transcript_matches() {
     shell.env("PATH", format!("{folder}:{path}")).env("IOS_CONFIG", "single.toml").env("IOS_TIMEOUT", "20s");
     let output = shell.args(["-c", &script]).current_dir(root.path()).stdin(Stdio::null()).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    let printed: Vec<&str> = stdout.split(&format!("{MARK}\n")).collect();
+    let printed: Vec<&str> = stdout.split(&format!("{SEPARATOR}\n")).collect();
     for ((command, expected), printed) in steps.iter().zip(&printed) {
         assert_eq!(printed, expected, "{command}\n{stderr}");
     }

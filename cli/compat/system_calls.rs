@@ -50,15 +50,16 @@ fn starting_member_is_live_but_not_ready() {
     let (client, http) = (cluster.client_address(0), cluster.http_address(0));
     // If `strace` is killed, the member keeps running. `--until-eof` makes it stop when its stdin is closed.
     let serve = cluster.command(&["serve", "--until-eof"]);
-    let mut slow = tool("strace");
-    clean(&mut slow);
-    slow.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
-    slow.arg(cluster.data(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
-    slow.arg("--data")
+    let mut strace = tool("strace");
+    clean(&mut strace);
+    strace.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
+    strace.arg(cluster.data(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
+    strace
+        .arg("--data")
         .arg(cluster.data(0))
         .stdin(Stdio::piped())
         .stderr(File::create(cluster.root.path().join("n0.log")).unwrap());
-    let member = slow.spawn().unwrap();
+    let member = strace.spawn().unwrap();
     let mut member = Process(member);
     assert_eq!(get(http, "/livez"), (200, "ok\n".to_owned()));
     let (code, text) = get(http, "/readyz");
@@ -77,7 +78,7 @@ fn starting_member_is_live_but_not_ready() {
 struct SlowDisk(Child);
 
 impl SlowDisk {
-    fn under(pid: Pid) -> Self {
+    fn attach_to(pid: Pid) -> Self {
         let delay = "inject=fdatasync:delay_enter=600000";
         let pid = pid.as_raw_nonzero().to_string();
         let mut command = tool("strace");
@@ -101,15 +102,16 @@ fn a_slow_disk_is_named_by_the_log_and_by_the_doctor() {
     cluster.leader();
     cluster.ios(&["put", "a", "0"]);
     assert_eq!(slowest_phase(&cluster, 0), None);
-    let disk = SlowDisk::under(cluster.pid(0));
+    let disk = SlowDisk::attach_to(cluster.pid(0));
     eventually("a slow request is blamed on the disk", || {
         cluster.ios(&["put", "a", "1"]);
         slowest_phase(&cluster, 0).as_deref() == Some("sync")
     });
-    let slow = |one: &Value| one["what"].as_str().unwrap().contains("its disk is slow: one sync of a hundred takes");
+    let reports_slow_disk =
+        |finding: &Value| finding["what"].as_str().unwrap().contains("its disk is slow: one sync of a hundred takes");
     eventually("the doctor finds the disk slow", || {
         let (found, code) = ask(&cluster, &["doctor"]);
-        code == 8 && found.iter().any(slow)
+        code == 8 && found.iter().any(reports_slow_disk)
     });
     drop(disk);
 }

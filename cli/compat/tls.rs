@@ -9,11 +9,11 @@ use std::{fs, process::Command};
 const P256: &str = "ecparam -name prime256v1 -genkey";
 const P521: &str = "ecparam -name secp521r1 -genkey";
 
-/// One member, whose directory also has the certificates. The key of `NAME.crt` is `NAME.key`.
+/// One member, whose directory also holds the certificates. The key of `NAME.crt` is `NAME.key`.
 struct Member(Cluster);
 
 impl Member {
-    /// Prepares a member with the authority `ca`, and a certificate `good` that `ca` has issued.
+    /// Prepares a member with a CA named `ca` and a certificate named `good`, issued by that CA.
     fn prepare() -> Self {
         tool("openssl");
         let member = Self(Cluster::prepare(1, ""));
@@ -46,18 +46,20 @@ impl Member {
 
     /// Issues an X.509 version 1 certificate. From version 3.2 on, `openssl` needs an option for that.
     fn issue_version_1(&self, name: &str, issuer: &str, days: i32) {
-        let by = format!("-CA {issuer}.crt -CAkey {issuer}.key -days {days} -out {name}.crt");
+        let signing_options = format!("-CA {issuer}.crt -CAkey {issuer}.key -days {days} -out {name}.crt");
         self.run(&format!(
             "openssl {P256} >{name}.key
-             openssl req -x509v1 -config /dev/null -key {name}.key -subj /CN={name} {by} ||
-             openssl req -new -key {name}.key -subj /CN={name} | openssl x509 -req {by}
+             openssl req -x509v1 -config /dev/null -key {name}.key -subj /CN={name} {signing_options} ||
+             openssl req -new -key {name}.key -subj /CN={name} | openssl x509 -req {signing_options}
              openssl x509 -in {name}.crt -text | grep -q 'Version: 1 '"
         ));
     }
 
-    /// Starts the member with a copy of the certificate `own`. It trusts client certificates from `authorities`.
-    fn start(&mut self, own: &str, authorities: &str) {
-        self.run(&format!("cp {own}.crt own.crt; cp {own}.key own.key; cat {authorities} >trusted.crt"));
+    /// Starts the member with a copy of `certificate`. It trusts client certificates from `authorities`.
+    fn start(&mut self, certificate: &str, authorities: &str) {
+        self.run(&format!(
+            "cp {certificate}.crt own.crt; cp {certificate}.key own.key; cat {authorities} >trusted.crt"
+        ));
         let root = self.0.root.path().display().to_string();
         let settings = format!(
             "export IOS_NODE_ETCD_CERTIFICATE={root}/own.crt IOS_NODE_ETCD_KEY={root}/own.key \
@@ -83,8 +85,8 @@ impl Member {
         page.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap()
     }
 
-    fn wait_for_log(&self, words: &str) {
-        eventually(words, || self.0.log(0).contains(words));
+    fn wait_for_log(&self, text: &str) {
+        eventually(text, || self.0.log(0).contains(text));
     }
 }
 

@@ -14,8 +14,8 @@ const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
 
 /// The value of `PATH` for tools.
 pub fn search_path() -> OsString {
-    let own = ["etcd-3.5", "etcd-python/bin"].map(|directory| Path::new(TARGET).join(directory));
-    env::join_paths(own.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
+    let local = ["etcd-3.5", "etcd-python/bin"].map(|directory| Path::new(TARGET).join(directory));
+    env::join_paths(local.into_iter().chain(env::split_paths(&env::var_os("PATH").unwrap_or_default()))).unwrap()
 }
 
 /// A command for this program. Panics if it is missing.
@@ -26,7 +26,7 @@ pub fn tool(name: &str) -> Command {
     command
 }
 
-/// Runs a command that fails if a library is missing, and returns its output.
+/// Runs `probe`, which checks that a library is installed, and returns its output. Panics if it fails.
 pub fn require(probe: &mut Command) -> String {
     let output = probe.output().unwrap();
     assert!(output.status.success(), "{probe:?} fails. {INSTALL}\n{}", String::from_utf8_lossy(&output.stderr));

@@ -30,8 +30,8 @@ pub fn members_here(file: &ClusterFile) -> Vec<NodeId> {
     })
 }
 
-/// Warns if a directory was formatted on the machine of another member. This is only a warning, because the directory
-/// may be copied later.
+/// Warns if the directory of member `id` was formatted on another member's machine. This is not an error, because the
+/// directory may be copied later.
 pub fn warn_about_other_machine(file: &ClusterFile, id: NodeId) {
     if file.members.len() > 1
         && let [local] = members_here(file)[..]
@@ -75,9 +75,9 @@ impl Port {
 pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
-        let before = roster.voters.get(id);
+        let current = roster.voters.get(id);
         for port in PORTS {
-            let is_new = |address: &&String| before.and_then(|disk| port.of(&disk.addresses)) != Some(address);
+            let is_new = |address: &&String| current.and_then(|disk| port.of(&disk.addresses)) != Some(address);
             let Some(address) = port.of(addresses).filter(is_new) else { continue };
             let checked = match PORTS.iter().find(|other| **other != port && other.of(addresses) == Some(address)) {
                 Some(other) => Err(format!("it is its `{}` address too", other.key())),
@@ -127,7 +127,7 @@ fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Err(AskError::NotDelivered(_)) if roster.voters.contains_key(&id) || port == Port::Etcd => Ok(()),
         Err(AskError::NotDelivered(_)) => Err(format!("{id} runs, but nothing listens there")),
         Err(AskError::NoAnswer(error)) => {
-            // A wrong-port error names the configuration keys under which the port that answered belongs.
+            // A wrong-port error says what kind of port answered, by listing its configuration keys.
             let error = error.to_string();
             match error.strip_prefix(WRONG_PORT).and_then(|found| found.strip_prefix(": ")) {
                 Some(found) if !found.contains(&format!("`{}`", port.key())) => Err(found.to_owned()),

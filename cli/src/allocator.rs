@@ -19,7 +19,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// `mi_option_purge_delay`: the bindings have no constant for it.
 const PURGE_DELAY: mi_option_t = 15;
 
-/// The purge delay in milliseconds. Under full load, the interval between snapshots is several times shorter.
+/// The purge delay in milliseconds. It spans several snapshots under full load.
 const PURGE_DELAY_MS: c_long = 10_000;
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
 }
 
-/// Returns memory of all threads to the system once it has been free for long enough. Never ends.
+/// Returns memory of all threads to the system once it has been free for long enough. Never returns.
 pub fn return_free_memory() {
     // SAFETY: any thread may call it, any number of times. Without this call, a thread that has not allocated collects
     // nothing.
@@ -51,7 +51,7 @@ mod tests {
     fn purge_delay_constant_matches_mimalloc() {
         // SAFETY: the call reads a number.
         let get = || unsafe { mi_option_get(PURGE_DELAY) };
-        assert_eq!(get(), 1000, "no other option begins with this");
+        assert_eq!(get(), 1000, "only the purge delay has this default");
         keep_free_memory();
         assert_eq!(get(), PURGE_DELAY_MS);
     }

@@ -101,7 +101,7 @@ impl Arguments {
         if source("config") == Some(ValueSource::CommandLine) && source("endpoints") == Some(ValueSource::EnvVariable) {
             arguments.global.endpoints.clear();
         }
-        let Some(format) = named_format(line, &matches) else { return Ok(arguments) };
+        let Some(format) = explicit_format(line, &matches) else { return Ok(arguments) };
         arguments.global.output = Some(format);
         let why = match &arguments.command {
             Some(Command::Kv(KvCommand::Get { raw: true, .. })) => "--raw prints the bytes of the value only",
@@ -116,31 +116,31 @@ impl Arguments {
     }
 }
 
-/// The last format on the command line, by `--output` or `--json`. `clap` does not report the order of options before
+/// The format that the last `--output` or `--json` option selects. `clap` does not report the order of options before
 /// and after a subcommand, so this searches the words. Before `--`, every word that starts with an option's name counts
 /// as that option.
-fn named_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
-    let is_named = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
-    let output = matches.get_one::<Format>("output").copied().filter(|_| is_named("output"));
+fn explicit_format(line: &[OsString], matches: &ArgMatches) -> Option<Format> {
+    let is_explicit = |option| matches.value_source(option) == Some(ValueSource::CommandLine);
+    let output = matches.get_one::<Format>("output").copied().filter(|_| is_explicit("output"));
     let words = line.iter().take_while(|word| *word != "--").map(|word| word.as_encoded_bytes());
     let names = ["--json", "--output", "-o", "--write-out", "-w"];
     let last = words.filter(|word| names.iter().any(|name| word.starts_with(name.as_bytes()))).last();
-    let is_json = is_named("json") && (output.is_none() || last == Some(b"--json"));
+    let is_json = is_explicit("json") && (output.is_none() || last == Some(b"--json"));
     if is_json { Some(Format::Json) } else { output }
 }
 
 /// Returns an error for the first environment variable that looks like a misspelling of a known one. Ignoring a
 /// misspelt `IOS_ENDPOINTS`, for example, would send the command to another cluster.
 fn misspelt_variable(variables: &[String], command: &clap::Command) -> Option<String> {
-    let of = |command: &clap::Command| {
+    let variables_of = |command: &clap::Command| {
         let names = command.get_arguments().filter_map(|argument| argument.get_env()?.to_str()?.strip_prefix(PREFIX));
         names.map(str::to_owned).collect::<Vec<_>>()
     };
-    let known: Vec<String> = command.get_subcommands().flat_map(of).chain(of(command)).collect();
+    let known: Vec<String> = command.get_subcommands().flat_map(variables_of).chain(variables_of(command)).collect();
     variables.iter().find_map(|variable| {
         let name = variable.strip_prefix(PREFIX)?;
-        let near = closest_name(name, known.iter().map(String::as_str)).filter(|near| *near != name)?;
-        Some(format!("unknown environment variable {variable}; did you mean {PREFIX}{near}?"))
+        let closest = closest_name(name, known.iter().map(String::as_str)).filter(|closest| *closest != name)?;
+        Some(format!("unknown environment variable {variable}; did you mean {PREFIX}{closest}?"))
     })
 }
 

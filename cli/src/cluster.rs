@@ -85,10 +85,12 @@ impl From<ChangeError> for CommandError {
 }
 
 fn upgrade(global: &Global) -> Result<Exit, CommandError> {
-    let now = edit(global, &Edit { level: iosdb_core::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
+    let upgraded = edit(global, &Edit { level: iosdb_core::NEWEST_LEVEL, ..Edit::default() }, false)?.after;
     match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(serde_json::json!({ "level": now.level, "epoch": now.in_force.epoch.0 }))?,
-        Format::Simple | Format::Table | Format::Wide => line(format_args!("the cluster has level {}", now.level))?,
+        Format::Json => line(serde_json::json!({ "level": upgraded.level, "epoch": upgraded.in_force.epoch.0 }))?,
+        Format::Simple | Format::Table | Format::Wide => {
+            line(format_args!("the cluster has level {}", upgraded.level))?
+        }
     }
     Ok(Exit::Ok)
 }
@@ -104,7 +106,7 @@ fn print(in_force: &InForce, global: &Global) -> Result<Exit, CommandError> {
         Format::Simple | Format::Table | Format::Wide => {
             let pairs: Vec<_> =
                 values.iter().map(|(key, value)| format!("{key}={}", value.trim_matches('"'))).collect();
-            // Two lines, to fit a terminal.
+            // The settings are split over two lines, to fit a terminal.
             let (first, second) = pairs.split_at(pairs.len() / 2);
             line(format_args!("{}\n{}", first.join(" "), second.join(" ")))?;
             print_epoch(in_force)?;

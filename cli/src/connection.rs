@@ -1,4 +1,4 @@
-//! Finds and connects to the cluster that the command line names.
+//! Finds and connects to the cluster given on the command line.
 
 use crate::{
     config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT},
@@ -20,10 +20,10 @@ use std::{
     time::Duration,
 };
 
-/// Connect timeout for a port of this machine.
+/// Connect timeout for a local port.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for probing a member on a default port.
-const MEMBER_TIMEOUT: Span = Span::millis(250);
+const PROBE_TIMEOUT: Span = Span::millis(250);
 /// Timeout for closing a session. A session that is not closed expires.
 pub const CLOSE_TIMEOUT: Span = Span::millis(200);
 
@@ -59,8 +59,8 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
 fn local_endpoints() -> Vec<String> {
     let all: Vec<SocketAddr> =
         (CLIENT_PORT..PEER_PORT).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port))).collect();
-    let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
-    let listening: Vec<String> = all.iter().filter(listens).map(SocketAddr::to_string).collect();
+    let is_listening = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
+    let listening: Vec<String> = all.iter().filter(is_listening).map(SocketAddr::to_string).collect();
     match listening.len() {
         // The member may still be starting, and the client tries until its timeout.
         0 => vec![all[0].to_string()],
@@ -74,25 +74,25 @@ fn local_endpoints() -> Vec<String> {
 /// endpoints belong to.
 fn members_among(listening: Vec<String>) -> Vec<String> {
     let is_member =
-        |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT).is_ok();
+        |address: &String| ask(address.as_str(), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).is_ok();
     let answers: Vec<bool> = std::thread::scope(|scope| {
         let threads: Vec<_> = listening.iter().map(|address| scope.spawn(move || is_member(address))).collect();
-        threads.into_iter().map(|answer| answer.join().expect("asking does not panic")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
-    let members = listening.iter().zip(answers).filter(|(_, answers)| *answers).map(|(address, _)| address.clone());
+    let members = listening.iter().zip(answers).filter(|(_, answered)| *answered).map(|(address, _)| address.clone());
     let members: Vec<String> = members.collect();
     if members.is_empty() { listening } else { members }
 }
 
 /// Fails if every endpoint is the wrong kind of port, because retries cannot help then.
 pub fn check_ports(endpoints: &[String]) -> Result<(), CommandError> {
-    let invalid = |endpoint: &String| {
-        let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), MEMBER_TIMEOUT);
+    let wrong_port_error = |endpoint: &String| {
+        let answer = ask(endpoint.as_str(), &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT);
         let error = std::io::Error::from(answer.err()?).to_string();
         error.starts_with(WRONG_PORT).then(|| format!("{endpoint} is {error}"))
     };
-    let Some(all) = endpoints.iter().map(invalid).collect::<Option<Vec<_>>>() else { return Ok(()) };
-    let message = format!("{}. Name the `client` address of a member with --endpoints", all.join("; "));
+    let Some(errors) = endpoints.iter().map(wrong_port_error).collect::<Option<Vec<_>>>() else { return Ok(()) };
+    let message = format!("{}. Name the `client` address of a member with --endpoints", errors.join("; "));
     Err(CommandError::new(Exit::Unreachable, message))
 }
 
@@ -121,7 +121,7 @@ pub struct Answer {
 }
 
 impl Connection {
-    /// A client of the cluster that the command line names. It connects with the first request.
+    /// A client of the cluster given on the command line. It connects with the first request.
     pub fn open(global: &Global) -> Result<Self, CommandError> {
         let endpoints = endpoints(global)?;
         let client = Driver::new(&endpoints, client_options(global).into())
@@ -153,13 +153,13 @@ impl Connection {
             Access::Read => ExecutionMode::Read(self.read),
         };
         let deadline = self.client.now() + self.timeout;
-        let all: Vec<_> =
+        let operations: Vec<_> =
             requests.into_iter().map(|request| self.client.submit(execution_mode, request, deadline)).collect();
         let mut outcomes = BTreeMap::new();
-        all.into_iter().map(|operation| self.answer_to(operation, &mut outcomes)).collect()
+        operations.into_iter().map(|operation| self.wait_for_answer(operation, &mut outcomes)).collect()
     }
 
-    fn answer_to(
+    fn wait_for_answer(
         &mut self,
         operation: OperationId,
         outcomes: &mut BTreeMap<OperationId, Outcome>,
@@ -203,9 +203,9 @@ impl Connection {
 
     fn with_connection_errors(&self, mut error: CommandError) -> CommandError {
         // Endpoints that the message already mentions are skipped.
-        let more = self.client.connection_errors().filter(|(address, _)| !error.message.contains(address));
-        let more: String = more.map(|(address, error)| format!("; {address}: {error}")).collect();
-        error.message.push_str(&more);
+        let details = self.client.connection_errors().filter(|(address, _)| !error.message.contains(address));
+        let details: String = details.map(|(address, error)| format!("; {address}: {error}")).collect();
+        error.message.push_str(&details);
         error
     }
 }
@@ -223,15 +223,16 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "a member played by a thread")]
     fn other_programs_on_the_default_ports_are_left_out() {
         let [member, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [at, elsewhere] = [&member, &other].map(|listener| listener.local_addr().unwrap().to_string());
-        assert_eq!(members_among(vec![elsewhere.clone()]).len(), 1, "it may be a member that hangs");
+        let [member_address, other_address] =
+            [&member, &other].map(|listener| listener.local_addr().unwrap().to_string());
+        assert_eq!(members_among(vec![other_address.clone()]).len(), 1, "a silent port may be a hung member");
         let answering = std::thread::spawn(move || {
             let (mut socket, _) = member.accept().unwrap();
             let _ = socket.read(&mut [0; 64]).unwrap();
             let answer = Encoder::default().encode(&ClientResponse::Done { tag: 0 }).unwrap().concat();
             socket.write_all(&answer).unwrap();
         });
-        assert_eq!(members_among(vec![elsewhere, at.clone()]), [at]);
+        assert_eq!(members_among(vec![other_address, member_address.clone()]), [member_address]);
         answering.join().unwrap();
     }
 }

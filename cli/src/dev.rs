@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-/// Interval between checks for members that have ended.
+/// Interval between checks for members that have exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The offset from a member's client port to its peer port, as in the default configuration.
 const PEER_PORT_OFFSET: u16 = crate::config::PEER_PORT - crate::config::CLIENT_PORT;
@@ -51,7 +51,7 @@ pub struct Dev {
 struct DevCluster {
     nodes: u8,
     base_port: u16,
-    /// The configuration file without its members.
+    /// The text of the configuration file without its `[[member]]` tables.
     settings: String,
     /// The command line that starts this cluster, without `--data`.
     command: String,
@@ -60,7 +60,7 @@ struct DevCluster {
 }
 
 impl DevCluster {
-    fn of(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
+    fn new(global: &Global, dev: &Dev) -> Result<Self, CommandError> {
         let (settings, members) = match &global.config {
             Some(path) => ClusterFile::without_members(path)?,
             None => (String::new(), 3),
@@ -94,7 +94,7 @@ impl DevCluster {
         let nodes = u16::from(self.nodes);
         let etcd = Some(ETCD_PORT_OFFSET).filter(|_| !self.has_default_ports());
         let offsets = [0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET].into_iter().chain(etcd);
-        offsets.flat_map(move |above| base + above..base + above + nodes)
+        offsets.flat_map(move |offset| base + offset..base + offset + nodes)
     }
 
     fn has_default_ports(&self) -> bool {
@@ -118,9 +118,9 @@ impl DevCluster {
             "port {taken} of this machine is in use, perhaps by another `ios dev`. Stop that process; to find it: {}",
             shell_commands::find_listener(taken)
         );
-        let highest = u16::MAX - HTTP_PORT_OFFSET - u16::from(self.nodes);
-        let mut others = (self.base_port..highest).step_by(100).skip(1);
-        if !has_data && let Some(other) = others.find(|base| self.ports(*base).all(|port| is_free(&port))) {
+        let max_base = u16::MAX - HTTP_PORT_OFFSET - u16::from(self.nodes);
+        let mut other_bases = (self.base_port..max_base).step_by(100).skip(1);
+        if !has_data && let Some(other) = other_bases.find(|base| self.ports(*base).all(|port| is_free(&port))) {
             why += &format!(
                 ". Or use other ports: {} dev -n {} --base-port {other}",
                 shell_commands::program(),
@@ -136,7 +136,7 @@ fn is_free(port: &u16) -> bool {
 }
 
 pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
-    let mut cluster = DevCluster::of(global, dev)?;
+    let mut cluster = DevCluster::new(global, dev)?;
     cluster.check_ports(dev.data.is_some())?;
     cluster.choose_etcd_ports();
     let program = own_path()?;
@@ -160,12 +160,12 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     let launched = LocalCluster::new(&program, &root);
     let mut members =
         DevMembers { launched, temporary: dev.data.is_none(), restart_commands: Vec::new(), crashed: None };
-    let outcome = run_in(global, &cluster, &mut members, &stop);
-    members.end(&cluster);
+    let outcome = run_cluster(global, &cluster, &mut members, &stop);
+    members.shut_down(&cluster);
     outcome
 }
 
-fn run_in(
+fn run_cluster(
     global: &Global,
     cluster: &DevCluster,
     members: &mut DevMembers,
@@ -197,12 +197,13 @@ fn write_config(cluster: &DevCluster, path: &Path) -> Result<(), CommandError> {
     }
     ClusterFile::parse(&path.display().to_string(), &text)?;
     // The etcd ports are ignored, because they depend on which ports are free.
-    let fixed = |text: &str| text.lines().filter(|line| !line.starts_with("etcd = ")).collect::<Vec<_>>().join("\n");
+    let without_etcd =
+        |text: &str| text.lines().filter(|line| !line.starts_with("etcd = ")).collect::<Vec<_>>().join("\n");
     let write =
         |text| fs::write(path, text).map_err(|error| CommandError::system(&format!("write {}", path.display()), error));
     match fs::read_to_string(path) {
         Ok(existing) if existing == text => Ok(()),
-        Ok(existing) if fixed(&existing) == fixed(&text) => write(text),
+        Ok(existing) if without_etcd(&existing) == without_etcd(&text) => write(text),
         Ok(_) => Err(CommandError::new(
             Exit::Usage,
             format!(
@@ -244,7 +245,7 @@ impl DevMembers {
         Ok(())
     }
 
-    /// Prints a notice for each member that has ended since the last call.
+    /// Prints a notice for each member that has exited since the last call.
     fn report_exits(&mut self) {
         for (id, restart) in (0..).zip(&self.restart_commands) {
             let member = self.launched.get_mut(id);
@@ -267,14 +268,14 @@ impl DevMembers {
         &self.launched.members()[..self.restart_commands.len()]
     }
 
-    /// Stops all members and removes a temporary directory, unless a member crashed or is still running.
-    fn end(&mut self, cluster: &DevCluster) {
+    /// Stops all members. Then removes the directory if it is temporary, unless a member crashed or is still running.
+    fn shut_down(&mut self, cluster: &DevCluster) {
         for id in self.launched.ids() {
             let has_failed = self.launched.get_mut(id).stop().is_some_and(|status| !status.success());
             self.crashed = self.crashed.or(has_failed.then_some(id));
         }
         let root = quoted(&self.launched.root().display().to_string());
-        match self.remove() {
+        match self.remove_temporary_data() {
             _ if self.started().is_empty() => {}
             Ok(true) => notice("stopped; the temporary data is removed"),
             Ok(false) => {
@@ -290,7 +291,7 @@ impl DevMembers {
 
     /// Removes the directory if it is temporary, and returns whether it did. The error explains why a temporary
     /// directory had to be kept.
-    fn remove(&self) -> Result<bool, String> {
+    fn remove_temporary_data(&self) -> Result<bool, String> {
         if !self.temporary {
             return Ok(false);
         }
@@ -299,10 +300,10 @@ impl DevMembers {
         }
         // A member that was restarted by hand holds the lock of its directory. The locks taken here keep members from
         // starting while their data is deleted.
-        let mut claimed = Vec::new();
+        let mut locks = Vec::new();
         for member in self.started() {
             match Directory::claim(&member.data) {
-                Ok(directory) => claimed.push(directory),
+                Ok(directory) => locks.push(directory),
                 Err(DirectoryError::Locked { .. }) => {
                     return Err(format!("n{} was restarted by hand and is still running", member.id));
                 }
@@ -387,8 +388,8 @@ mod tests {
         };
         write_config(&dev(2), &path).unwrap();
         let text = fs::read_to_string(&path).unwrap();
-        let first: Vec<&str> = text.lines().filter(|line| !line.starts_with("etcd")).collect();
-        fs::write(&path, first.join("\n") + "\n").unwrap();
+        let old_lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("etcd")).collect();
+        fs::write(&path, old_lines.join("\n") + "\n").unwrap();
         write_config(&dev(2), &path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), text);
         assert!(write_config(&dev(3), &path).unwrap_err().to_string().contains("another cluster than 3 members"));

@@ -1,4 +1,4 @@
-//! Finds the problems of a cluster in the reports of its members, with the next step for each.
+//! Diagnoses a cluster's problems from its members' reports, and suggests a next step for each.
 //!
 //! Each member evaluates most [conditions] locally, and [`remedies`] has the next step for each. The checks in this
 //! file compare members. Only the first match in [`ROOT_CAUSE_CHECKS`] is reported per member, because later ones are
@@ -22,7 +22,7 @@ use iosdb_core::{
 };
 use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
 
-/// The largest clock skew without a warning. More skew makes it hard to correlate the logs of several members.
+/// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.
 const CLOCK_SKEW_MAX: Span = Span::secs(1);
 /// The name of the finding about a member that does not answer.
 pub const MEMBER_DOWN: &str = "member-down";
@@ -80,7 +80,7 @@ const ROOT_CAUSE_CHECKS: &[Check] = &[
     Local(&conditions::LEARNER, remedies::learner),
     Local(&conditions::NO_LEADER, remedies::no_leader),
     CrossMember("stale-view", stale_view),
-    CrossMember(conditions::BEHIND.name, behind),
+    CrossMember(conditions::BEHIND.name, lagging),
     CrossMember(conditions::PEER_UNREACHABLE.name, partitioned),
     Local(&conditions::COMMITS_STALLED, remedies::commits_stalled),
 ];
@@ -190,16 +190,16 @@ impl Subject<'_> {
         start.map_or_else(|| "its data directory".to_owned(), |start| quoted(&start.launch.data))
     }
 
-    /// Compares one property across all reports. If more members share some other value than share this member's value,
-    /// returns the report of one of them.
+    /// Compares one property across all reports. If another value is more common than this member's, returns the report
+    /// of a member with that value.
     fn outvoted_by<T: PartialEq>(&self, property: impl Fn(&Report) -> T) -> Option<&Report> {
-        let own = property(self.report);
-        let own_votes = 1 + self.all_others().filter(|(_, other)| property(other) == own).count();
+        let own_value = property(self.report);
+        let own_votes = 1 + self.all_others().filter(|(_, other)| property(other) == own_value).count();
         let wins = |(index, other): &(usize, &Report)| {
             let theirs = property(other);
             let their_votes = self.all_others().filter(|(_, third)| property(third) == theirs).count();
             // In a tie, the value of the member that comes first in the list wins.
-            theirs != own && (their_votes > own_votes || their_votes == own_votes && *index < self.position)
+            theirs != own_value && (their_votes > own_votes || their_votes == own_votes && *index < self.position)
         };
         self.all_others().find(wins).map(|(_, other)| other)
     }
@@ -215,8 +215,8 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
         let next = "wait until it has read its data; if that lasts, its log says what it waits for";
         return ("it is still starting".to_owned(), next.into());
     }
-    let reached = |node| statuses(all).any(|status| status.reachable.contains(node));
-    if member.node.as_ref().is_some_and(reached) {
+    let is_reachable_by_peers = |node| statuses(all).any(|status| status.reachable.contains(node));
+    if member.node.as_ref().is_some_and(is_reachable_by_peers) {
         let description = format!("it runs, but does not answer from here ({error})");
         if !member.is_connected {
             return (description, addresses::unreachable(member));
@@ -235,12 +235,12 @@ fn unresponsive(member: &PolledMember, error: &str, all: &[PolledMember]) -> Dia
     if let Some(started) = member.start.as_ref().filter(|start| start.is_blank) {
         let description =
             format!("it does not run, and its data directory {} is missing or empty", started.launch.data);
-        let first = format!(
+        let first_step = format!(
             "if the directory was moved or its disk is not mounted, put it back and run `{}`",
             started.command()
         );
         let mut next = replace(member, all);
-        next.text = format!("{first}; {}", next.text);
+        next.text = format!("{first_step}; {}", next.text);
         return (description, next);
     }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
@@ -272,8 +272,8 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     subject.status.cluster?;
     let other = subject.outvoted_by(|report| report.status.cluster).filter(|other| other.status.cluster.is_some())?;
     let description = format!("it belongs to another cluster than {}", other.status.node);
-    // If this member occupies the address of a member of the other cluster, that cluster knows the command that starts
-    // the displaced member.
+    // This member may have displaced a member of the other cluster from its address. That cluster then knows the
+    // command that starts the displaced member.
     let expected_launch = other
         .launches
         .get(&subject.status.node)
@@ -291,8 +291,9 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
-    let known = subject.others().chain([subject.report]).flat_map(|report| &report.client_addresses);
-    let mut expected = known.filter(|(_, address)| **address == subject.member.endpoint).map(|(node, _)| node);
+    let known_addresses = subject.others().chain([subject.report]).flat_map(|report| &report.client_addresses);
+    let mut expected =
+        known_addresses.filter(|(_, address)| **address == subject.member.endpoint).map(|(node, _)| node);
     let expected = expected.find(|node| **node != subject.status.node)?;
     let description =
         format!("{} is the address of {expected}, but {} answers", subject.member.endpoint, subject.status.node);
@@ -321,10 +322,10 @@ fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
     problem(description, format!("check the network between it and {}", leader.node))
 }
 
-fn behind(subject: &Subject<'_>) -> Option<Diagnosis> {
+fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The lag is computed here, because a partitioned member does not know the commit index of the others.
-    let ahead = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
-    let lag = ahead.saturating_sub(subject.status.applied.0);
+    let highest_commit = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
+    let lag = highest_commit.saturating_sub(subject.status.applied.0);
     let description = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
     let next = "wait while its lag in `ios status` falls; if it does not, the member's disk or network is too slow";
     problem(description.or_else(|| conditions::BEHIND.describe(subject.report))?, next)
@@ -333,7 +334,7 @@ fn behind(subject: &Subject<'_>) -> Option<Diagnosis> {
 fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     // Peers that get their own finding are not reported here: those that do not answer, cannot write, have no vote, or
     // belong to another cluster.
-    let is_gone = |other: &PolledMember| {
+    let has_own_finding = |other: &PolledMember| {
         other.answer.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
                 || report.host.storage != Storage::Writable
@@ -341,7 +342,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
         })
     };
     let mut missing = subject.missing_peers();
-    missing.retain(|node| !subject.all.iter().any(|other| other.node == Some(*node) && is_gone(other)));
+    missing.retain(|node| !subject.all.iter().any(|other| other.node == Some(*node) && has_own_finding(other)));
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
         let next =
@@ -364,11 +365,11 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 
 fn clock_skew(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The median includes the clock of this machine, whose offset is 0.
-    let mut all: Vec<i64> =
+    let mut offsets: Vec<i64> =
         subject.all.iter().filter(|other| other.answer.is_ok()).map(|other| other.clock_offset_ns).collect();
-    all.push(0);
-    all.sort_unstable();
-    let offset = subject.member.clock_offset_ns - all[(all.len() - 1) / 2];
+    offsets.push(0);
+    offsets.sort_unstable();
+    let offset = subject.member.clock_offset_ns - offsets[(offsets.len() - 1) / 2];
     let skew = Span(offset.unsigned_abs());
     let description = || format!("its clock is {} {}", format_span(skew), if offset > 0 { "ahead" } else { "behind" });
     let next = "set up NTP there: logs are hard to compare, and a restore takes its first revision from the clock";

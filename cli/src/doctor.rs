@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let ClusterHealth { members, commit } = ClusterHealth::check(global)?;
-    let lost = if commit.is_err() { lost_quorum(global, &members) } else { None };
-    let findings = examine(&members, &commit, lost);
+    let quorum_loss = if commit.is_err() { lost_quorum(global, &members) } else { None };
+    let findings = all_findings(&members, &commit, quorum_loss);
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(findings.iter().map(|finding| to_json(finding, &members))))?,
         Format::Simple => findings.iter().map(|finding| finding.sentence(&members)).try_for_each(line)?,
@@ -34,9 +34,9 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     })
 }
 
-/// All findings in order: a failed test commit, other current problems, then warnings. `lost` is the finding about a
-/// permanently lost quorum, if there is one.
-fn examine(members: &[PolledMember], commit: &Result<Span, String>, lost: Option<Finding>) -> Vec<Finding> {
+/// All findings in order: a failed test commit, other current problems, then warnings. `quorum_loss` is the finding
+/// about a permanently lost quorum, if there is one.
+fn all_findings(members: &[PolledMember], commit: &Result<Span, String>, quorum_loss: Option<Finding>) -> Vec<Finding> {
     let no_commit_finding = |why: &String| Finding {
         name: match leader(members) {
             Some(_) => COMMITS_STALLED.name,
@@ -57,10 +57,12 @@ fn examine(members: &[PolledMember], commit: &Result<Span, String>, lost: Option
     };
     // Without a quorum no disk can be replaced, so the findings about members with a lost disk are dropped.
     let has_lost_disk =
-        |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
-    let is_covered = |finding: &Finding| lost.is_some() && finding.member.is_some_and(|at| has_lost_disk(&members[at]));
-    let others: Vec<Finding> = diagnose(members).into_iter().filter(|finding| !is_covered(finding)).collect();
-    let no_commit = lost.or_else(|| commit.as_ref().err().map(no_commit_finding));
+        |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
+    let is_redundant = |finding: &Finding| {
+        quorum_loss.is_some() && finding.member.is_some_and(|position| has_lost_disk(&members[position]))
+    };
+    let others: Vec<Finding> = diagnose(members).into_iter().filter(|finding| !is_redundant(finding)).collect();
+    let no_commit = quorum_loss.or_else(|| commit.as_ref().err().map(no_commit_finding));
     let mut findings: Vec<Finding> = no_commit.into_iter().chain(others).collect();
     findings.sort_by_key(|finding| !finding.is_current);
     findings
@@ -72,12 +74,12 @@ fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span,
         _ if statuses(members).next().is_none() => "none answers".to_owned(),
         _ => "nothing is committed".to_owned(),
     };
-    let found = match findings.len() {
+    let problem_count = match findings.len() {
         0 => "no problems found".to_owned(),
         1 => "1 problem found".to_owned(),
         count => format!("{count} problems found"),
     };
-    format!("{found}; members asked: {}; {cluster_state}", members.len())
+    format!("{problem_count}; members asked: {}; {cluster_state}", members.len())
 }
 
 fn to_json(finding: &Finding, members: &[PolledMember]) -> Value {
@@ -103,7 +105,7 @@ mod tests {
     fn current_problems_come_first() {
         let members = [member(0, |report| report.host.durable = false), silent(1)];
         let commit = Err("nothing is committed: n0, the leader, does not answer".to_owned());
-        let findings = examine(&members, &commit, None);
+        let findings = all_findings(&members, &commit, None);
         let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));
         expect![[r#"
@@ -122,7 +124,7 @@ mod tests {
     #[test]
     fn unreachable_cluster_reports_only_member_down() {
         let (members, commit) = ([silent(0)], Err("no member answers".to_owned()));
-        let findings = examine(&members, &commit, None);
+        let findings = all_findings(&members, &commit, None);
         assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
         assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; none answers");
     }
@@ -131,7 +133,7 @@ mod tests {
     fn a_healthy_cluster_is_summarized_in_one_sentence() {
         let members = [member(0, |_| ()), member(1, |_| ())];
         let commit = Ok(Span::millis(1));
-        let text = summary(&examine(&members, &commit, None), &members, &commit);
+        let text = summary(&all_findings(&members, &commit, None), &members, &commit);
         assert_eq!(text, "no problems found; members asked: 2; n0 leads, and a commit took 1.0ms");
     }
 }

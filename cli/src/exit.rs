@@ -1,4 +1,4 @@
-//! Exit codes, and errors as users read them: one number for scripts, one sentence on stderr.
+//! Exit codes and user-facing errors. Each error has an exit code for scripts and a message for stderr.
 
 use iosdb_core::{
     Fault, OpenError,
@@ -35,7 +35,7 @@ pub enum Exit {
     Invariant = 11,
     /// A member stopped because its state differs from that of other members.
     Divergence = 12,
-    /// A process of the user's command is still there after SIGKILL.
+    /// A process of the user's command is still running after SIGKILL.
     StillRunning = 13,
     /// The user's command cannot be started. This code and the next are the ones that shells use.
     CannotRun = 126,
@@ -61,12 +61,12 @@ impl CommandError {
         Self { exit, message: message.into() }
     }
 
-    /// An error of the operating system, as "cannot {action}: {error}".
+    /// An operating system error, formatted as "cannot {action}: {error}".
     pub fn system(action: &str, error: impl fmt::Display) -> Self {
         Self::new(Exit::Error, format!("cannot {action}: {error}"))
     }
 
-    /// The error of a member that could not start.
+    /// The error for a member that could not start.
     pub fn server(error: ServerError) -> Self {
         let exit = match &error {
             ServerError::Directory(_) | ServerError::NoAddress(_) | ServerError::Tls(_) => Exit::Usage,
@@ -79,7 +79,7 @@ impl CommandError {
         Self::new(exit, error.to_string())
     }
 
-    /// The error of a member that had to stop.
+    /// The error for a member that had to stop.
     pub fn fence(fault: &Fault) -> Self {
         let exit = match fault {
             Fault::Disk { .. } => Exit::Disk,

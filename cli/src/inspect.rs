@@ -19,8 +19,8 @@ use iosdb_server::{Directory, ServerError};
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, path::Path};
 
-/// Files are read in pieces of this many bytes, because disks lose data in pages. An unreadable page then does not hide
-/// its neighbours.
+/// Files are read in chunks of this many bytes, because disks lose data page by page. This way, one unreadable page
+/// does not make its neighbours unreadable.
 const PAGE_BYTES: usize = 4096;
 
 pub fn inspect(global: &Global, path: &Path) -> Result<Exit, CommandError> {
@@ -52,7 +52,7 @@ pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
 }
 
 struct DataDirectory {
-    /// The positions of the damaged copies in the identity file.
+    /// The slots of the identity file that hold a damaged copy of the identity.
     damaged_slots: Vec<usize>,
     /// Whether the directory is sealed, so that its member never votes again.
     is_sealed: bool,
@@ -69,7 +69,7 @@ struct FileSummary {
     records: usize,
     /// The number of corrupt records whose index is still known from their slot in the id table.
     corrupt: usize,
-    /// The lowest and the highest index of a record.
+    /// The lowest and the highest log index among the records.
     indexes: Option<(Index, Index)>,
 }
 
@@ -77,9 +77,9 @@ impl DataDirectory {
     fn read(path: &Path) -> Result<Self, CommandError> {
         let mut opened =
             Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
-        let damaged = |error: JournalError| CommandError::new(Exit::Disk, format!("{}: {error}", path.display()));
+        let disk_error = |error: JournalError| CommandError::new(Exit::Disk, format!("{}: {error}", path.display()));
         let mut directory = Unsealed::new(&mut opened);
-        let listed = directory.files().map_err(|error| damaged(JournalError::Listing(error)))?;
+        let listed = directory.files().map_err(|error| disk_error(JournalError::Listing(error)))?;
         let mut files = Vec::new();
         let (mut identity_damage, mut identity) = (Vec::new(), None);
         for (id, bytes) in listed {
@@ -94,10 +94,10 @@ impl DataDirectory {
             }
             files.push(FileSummary::of(id, bytes, image.into()));
         }
-        let identity = identity.ok_or_else(|| damaged(JournalError::IdentityMissing))?;
+        let identity = identity.ok_or_else(|| disk_error(JournalError::IdentityMissing))?;
         let options = JournalOptions::default();
         let (_, recovered) =
-            Journal::open(identity.node, identity.genesis, options, &mut directory).map_err(damaged)?;
+            Journal::open(identity.node, identity.genesis, options, &mut directory).map_err(disk_error)?;
         let is_sealed = directory.is_sealed();
         let has_damaged_genesis = opened.has_damaged_genesis(&identity);
         Ok(Self { damaged_slots: identity_damage, is_sealed, has_damaged_genesis, identity, recovered, files })
@@ -126,7 +126,7 @@ impl DataDirectory {
         if let (Some(first), Some(last)) = (unknown.first(), unknown.last()) {
             problems.push(format!(
                 "log: {} corrupt, indexes {first} to {last}; the member repairs them from peers",
-                counted(unknown.len(), "record")
+                count_with_verb(unknown.len(), "record")
             ));
         }
         if *loss {
@@ -193,13 +193,13 @@ impl DataDirectory {
 impl FileSummary {
     fn of(id: FileId, bytes: u64, image: Bytes) -> Self {
         let facts = if matches!(id, FileId::Segment(_)) { contents(&image) } else { Vec::new() };
-        let record = |extent: &Extent| match extent.fact {
+        let record_id = |extent: &Extent| match extent.fact {
             Fact::Accepted { index, digest, .. }
             | Fact::Committed { index, digest }
             | Fact::Unknown { index, digest, .. } => Some((index, digest)),
             _ => None,
         };
-        let records: BTreeSet<(Index, Digest)> = facts.iter().filter_map(record).collect();
+        let records: BTreeSet<(Index, Digest)> = facts.iter().filter_map(record_id).collect();
         let corrupt = facts.iter().filter(|extent| match extent.fact {
             Fact::Slot { index, digest, .. } => digest != Digest(0) && !records.contains(&(index, digest)),
             _ => false,
@@ -243,6 +243,6 @@ fn read_with_holes(directory: &mut dyn ReadDisk, id: FileId, bytes: u64) -> Vec<
     image
 }
 
-fn counted(count: usize, what: &str) -> String {
+fn count_with_verb(count: usize, what: &str) -> String {
     if count == 1 { format!("1 {what} is") } else { format!("{count} {what}s are") }
 }

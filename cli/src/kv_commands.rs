@@ -38,7 +38,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     // The value is read first, so that a missing file fails before connecting.
     let value = value(command)?;
     let mut connection = Connection::open(global)?;
-    let ended = match command {
+    let result = match command {
         KvCommand::Watch(arguments) => watch::run(&mut connection, global, arguments),
         KvCommand::Ls(List { prefix, beginning, selection }) => {
             let prefix = prefix.required(beginning.as_ref())?;
@@ -76,7 +76,7 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
         _ => run_single(&mut connection, global, command, &value),
     };
     connection.close();
-    ended
+    result
 }
 
 /// Runs `ios get`, which reads one key or a range.
@@ -145,10 +145,10 @@ fn put_with_ttl(
 /// The value that `ios put` writes; empty for other commands.
 fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
     match command {
-        KvCommand::Put { file: Some(file), .. } => read(file),
+        KvCommand::Put { file: Some(file), .. } => read_value(file),
         KvCommand::Put { value: Some(value), .. } => {
             // After `--`, a hyphen is an ordinary value.
-            if value == "-" && !std::env::args_os().any(|word| word == "--") {
+            if value == "-" && !std::env::args_os().any(|argument| argument == "--") {
                 let why = "`-` is ambiguous: write `--file -` for standard input, or `-- -` for a hyphen";
                 return Err(CommandError::new(Exit::Usage, why));
             }
@@ -159,7 +159,7 @@ fn value(command: &KvCommand) -> Result<Vec<u8>, CommandError> {
 }
 
 /// Reads a file, or standard input for `-`. Fails if the content exceeds the size limit of a value.
-fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
+fn read_value(file: &Path) -> Result<Vec<u8>, CommandError> {
     let limit = Limits::default().value;
     let mut value = Vec::new();
     let input: io::Result<Box<dyn Read>> = match file.to_str() {
@@ -176,12 +176,12 @@ fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
 }
 
 fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
-    fn one(key: &OsString) -> Range<'_> {
+    fn single_key(key: &OsString) -> Range<'_> {
         Range::new(Keys::One(key.as_bytes()))
     }
     encode(&[match command {
         KvCommand::Get { key: Some(key), selection, .. } => {
-            Operation::Range(Range { at: Revision(selection.at.unwrap_or(0)), ..one(key) })
+            Operation::Range(Range { at: Revision(selection.at.unwrap_or(0)), ..single_key(key) })
         }
         KvCommand::Put { key, sequential: true, lease, .. } => {
             let lease = if let Some(Attach::To(lease)) = lease { *lease } else { LeaseId::NONE };
@@ -192,7 +192,7 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
             Operation::Put(Put { key: key.as_bytes(), value: Some(value), lease, previous: false })
         }
         KvCommand::Delete(Delete { key: Some(key), .. }) => Operation::delete(key.as_bytes()),
-        KvCommand::Exists { key } => Operation::Range(Range { part: Part::Keys, ..one(key) }),
+        KvCommand::Exists { key } => Operation::Range(Range { part: Part::Keys, ..single_key(key) }),
         KvCommand::Count { .. } => Operation::count(Keys::ALL),
         KvCommand::Cas { key, first, second, .. } => {
             let (expected, value) = match second {
@@ -210,7 +210,7 @@ fn request(command: &KvCommand, value: &[u8]) -> Result<Bytes, BadRequest> {
 
 #[derive(Clone, Copy)]
 enum OutputForm {
-    /// The bytes of a value only, for `ios get --raw`.
+    /// Only the bytes of the value, for `ios get --raw`.
     Raw,
     Format(Format),
 }
@@ -241,13 +241,13 @@ enum KeyResult<'a> {
 
 fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<Printed, CommandError> {
     let outcome = outcome_of(&answer.reply)?;
-    let found = found(command, &outcome)
+    let found = key_result(command, &outcome)
         .ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: it does not belong to the command"))?;
-    let (exit, notice) = verdict(command, &found);
+    let (exit, notice) = exit_and_notice(command, &found);
     let text = match (form, &found) {
         (OutputForm::Raw, KeyResult::Value(Some(pair))) => pair.value.to_vec(),
         (OutputForm::Raw, _) => Vec::new(),
-        (OutputForm::Format(Format::Simple), found) => simple(found),
+        (OutputForm::Format(Format::Simple), found) => simple_output(found),
         (OutputForm::Format(Format::Json), found) => {
             let mut line = serde_json::to_vec(&json(command, found, answer.revision)).expect("plain values");
             line.push(b'\n');
@@ -258,7 +258,7 @@ fn print(command: &KvCommand, answer: &Answer, form: OutputForm) -> Result<Print
     Ok(Printed { text, notice, exit })
 }
 
-fn found<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<KeyResult<'a>> {
+fn key_result<'a>(command: &KvCommand, outcome: &OperationReply<'a>) -> Option<KeyResult<'a>> {
     let metadata = |found: &store::Found<'_>| found.first().map(|pair| pair.metadata);
     Some(match (command, outcome) {
         (KvCommand::Get { .. }, OperationReply::Found(found)) => KeyResult::Value(found.first()),
@@ -311,47 +311,47 @@ fn has_lost_results(reply: &[u8]) -> bool {
     matches!(Reply::decode(reply), Ok(Reply::Brief(Brief::Done { .. })))
 }
 
-/// Repeats an idempotent request until its results arrive. Also returns whether the results of an earlier attempt were
-/// lost.
+/// Repeats an idempotent request until a reply includes the results. Also returns whether the results of an earlier
+/// attempt were lost.
 fn ask_until_results(
     connection: &mut Connection,
     access: Access,
     request: &Bytes,
 ) -> Result<(Answer, bool), CommandError> {
-    let mut has_lost = false;
+    let mut were_results_lost = false;
     loop {
         let answer = connection.ask(access, request.clone())?;
         if !has_lost_results(&answer.reply) {
-            return Ok((answer, has_lost));
+            return Ok((answer, were_results_lost));
         }
-        has_lost = true;
+        were_results_lost = true;
     }
 }
 
 /// The exit code, and a notice for stderr.
-fn verdict(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<String>) {
-    let creates = matches!(command, KvCommand::Cas { absent: true, .. });
+fn exit_and_notice(command: &KvCommand, found: &KeyResult<'_>) -> (Exit, Option<String>) {
+    let is_create = matches!(command, KvCommand::Cas { absent: true, .. });
     match found {
         KeyResult::Value(None) => (Exit::False, Some("key not found".to_owned())),
         KeyResult::Exists(None) => (Exit::False, None),
         KeyResult::NotSwapped(None) => (Exit::False, Some("not written: the key does not exist".to_owned())),
         KeyResult::NotSwapped(Some(metadata)) => {
-            let state = if creates { "exists" } else { "has another value" };
+            let state = if is_create { "exists" } else { "has another value" };
             (Exit::False, Some(format!("not written: the key {state}, since revision {}", metadata.modified)))
         }
         _ => (Exit::Ok, None),
     }
 }
 
-fn simple(found: &KeyResult<'_>) -> Vec<u8> {
+fn simple_output(found: &KeyResult<'_>) -> Vec<u8> {
     match found {
         KeyResult::Value(pair) => pair.map_or(Vec::new(), |pair| [pair.value, &b"\n"[..]].concat()),
         KeyResult::Named(key) => [key, &b"\n"[..]].concat(),
-        other => format!("{}\n", word(other)).into_bytes(),
+        other => format!("{}\n", result_text(other)).into_bytes(),
     }
 }
 
-fn word(found: &KeyResult<'_>) -> String {
+fn result_text(found: &KeyResult<'_>) -> String {
     match found {
         KeyResult::Written | KeyResult::Deleted(_) | KeyResult::Done => "OK".to_owned(),
         KeyResult::Number(number) => number.to_string(),
@@ -365,7 +365,7 @@ fn word(found: &KeyResult<'_>) -> String {
 }
 
 /// The command's name as printed in JSON, and the key that the command applies to.
-fn subject(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
+fn name_and_key(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
     let (name, key) = match command {
         KvCommand::Get { key, .. } => ("get", key.as_ref()),
         KvCommand::Put { key, .. } => ("put", Some(key)),
@@ -386,7 +386,7 @@ fn subject(command: &KvCommand) -> (&'static str, Option<&[u8]>) {
 
 fn json(command: &KvCommand, found: &KeyResult<'_>, revision: Revision) -> Value {
     let mut object = Map::new();
-    let (name, key) = subject(command);
+    let (name, key) = name_and_key(command);
     object.insert("operation".to_owned(), name.into());
     if let Some(key) = key {
         insert_bytes(&mut object, "key", key);
@@ -436,7 +436,7 @@ fn insert_metadata(object: &mut Map<String, Value>, metadata: Metadata) {
     }
 }
 
-/// Heading of a table of keys and values; [`pair`] makes its rows.
+/// Heading of a table of keys and values; [`pair`] builds its rows.
 const PAIR_HEADING: [&str; 5] = ["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"];
 
 fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
@@ -444,11 +444,11 @@ fn pair(key: String, value: String, metadata: Metadata) -> Vec<String> {
 }
 
 fn table(command: &KvCommand, found: &KeyResult<'_>) -> Vec<u8> {
-    let key = || subject(command).1.map_or_else(String::new, text);
+    let key = || name_and_key(command).1.map_or_else(String::new, text);
     let lines = match found {
         KeyResult::Value(Some(found)) => columns(&PAIR_HEADING, &[pair(key(), text(found.value), found.metadata)]),
         KeyResult::Count(count) => columns(&["COUNT"], &[vec![count.to_string()]]),
-        other => columns(&["KEY", "RESULT"], &[vec![key(), word(other)]]),
+        other => columns(&["KEY", "RESULT"], &[vec![key(), result_text(other)]]),
     };
     lines.into_bytes()
 }

@@ -1,6 +1,6 @@
 //! Admin commands that only the leader executes. The members are tried in turn until the leader is found.
 //!
-//! The command is sent to members of a single cluster, even if some endpoint belongs to a different cluster.
+//! Even if the endpoints belong to different clusters, the command goes to members of only one cluster.
 
 use crate::{
     connection::endpoints,
@@ -29,7 +29,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
                 refusal: refusal @ (Refusal::NotLeader { .. } | Refusal::NotReady), ..
             }) => {
                 if let Refusal::NotLeader { leader: Some(leader) } = refusal {
-                    candidates.extend(address(&endpoint, leader, global));
+                    candidates.extend(client_address(&endpoint, leader, global));
                 }
                 errors.push(format!("{endpoint}: {refusal}"));
             }
@@ -47,7 +47,7 @@ pub fn command(global: &Global, request: &ClientRequest) -> Result<(String, Clie
 }
 
 /// The client address of `node`, as the member at `endpoint` knows it.
-fn address(endpoint: &str, node: NodeId, global: &Global) -> Option<String> {
+fn client_address(endpoint: &str, node: NodeId, global: &Global) -> Option<String> {
     match ask(endpoint, &ClientRequest::new(0, Body::Members), global.timeout).ok()? {
         ClientResponse::Members { mut members, .. } => members.remove(&node),
         _ => None,

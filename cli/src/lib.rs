@@ -67,11 +67,11 @@ pub fn main() -> ExitCode {
 }
 
 fn run(Arguments { global, command, .. }: Arguments) -> Result<Exit, CommandError> {
-    let serves = matches!(command, Some(Command::Serve(_)));
-    if serves || matches!(command, Some(Command::Dev(_))) {
+    let is_serve = matches!(command, Some(Command::Serve(_)));
+    if is_serve || matches!(command, Some(Command::Dev(_))) {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
     }
-    logging::start(global.log.as_deref().unwrap_or(if serves { "info" } else { "error" }))?;
+    logging::start(global.log.as_deref().unwrap_or(if is_serve { "info" } else { "error" }))?;
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.reads() {
         return Err(CommandError::new(

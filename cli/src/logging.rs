@@ -14,7 +14,7 @@ pub fn start(filter: &str) -> Result<(), CommandError> {
         CommandError::new(Exit::Usage, format!("--log {filter}: {error}; use a level such as debug"))
     })?;
     let max_level = Layer::<Registry>::max_level_hint(&targets).unwrap_or(LevelFilter::TRACE);
-    // The process must go on even if its log cannot be written.
+    // The process must keep running even if its log cannot be written.
     let log = tracing_subscriber::fmt().with_max_level(max_level).with_writer(|| Log).log_internal_errors(false);
     if io::stderr().is_terminal() {
         log.finish().with(targets).init()

@@ -82,7 +82,7 @@ pub struct Move {
 }
 
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
-    let (wanted, force) = match command.clone() {
+    let (requested, force) = match command.clone() {
         MemberCommand::Ls => return list(global),
         MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
@@ -92,14 +92,15 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         }
     };
     let skips_checks = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let changed = operator(global)?.change_if(&wanted, force, |roster, change| match check_change(roster, change) {
-        // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
-        Err(why) if skips_checks || !wanted.replace.is_empty() => {
-            notice(format_args!("warning: {why}"));
-            Ok(())
-        }
-        checked => checked.map_err(|why| format!("{why}. If the address is right all the same, add --force")),
-    })?;
+    let changed =
+        operator(global)?.change_if(&requested, force, |roster, change| match check_change(roster, change) {
+            // A replacement restores the redundancy of the cluster, so a failed address check only produces a warning.
+            Err(why) if skips_checks || !requested.replace.is_empty() => {
+                notice(format_args!("warning: {why}"));
+                Ok(())
+            }
+            checked => checked.map_err(|why| format!("{why}. If the address is right all the same, add --force")),
+        })?;
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &changed.after;
         let members = rows(&changed.after, &BTreeMap::new()).map(|row| row.json());
@@ -107,9 +108,9 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         line(serde_json::json!({ "epoch": in_force.epoch.0, "first": in_force.first.0, "members": members }))?;
         return Ok(Exit::Ok);
     }
-    describe(&wanted, &changed).into_iter().try_for_each(line)?;
+    describe(&requested, &changed).into_iter().try_for_each(line)?;
     print_epoch(&changed.after.in_force)?;
-    for id in wanted.moves.keys().filter(|_| changed.before.in_force != changed.after.in_force) {
+    for id in requested.moves.keys().filter(|_| changed.before.in_force != changed.after.in_force) {
         notice(format_args!("if {id} does not listen there yet, change its own configuration file, and restart it"));
     }
     Ok(Exit::Ok)
@@ -125,9 +126,9 @@ impl Members {
     }
 }
 
-/// One line of output for each member that `edit` names.
+/// One line of output for each member that `edit` affects.
 pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String> {
-    let named = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
+    let affected = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
         (None, None) => format!("{id} is not a member"),
         (None, Some(new)) => format!("{id} is a member now, with disk {}", short(new.nonce)),
@@ -143,10 +144,10 @@ pub fn describe(edit: &Edit, Changed { before, after }: &Changed) -> Vec<String>
             format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
         }
     };
-    named.iter().map(sentence).collect()
+    affected.iter().map(sentence).collect()
 }
 
-/// The first digits of a disk's number, which are enough to tell the disks of a cluster apart.
+/// The first digits of a disk's nonce, which are enough to tell the disks of a cluster apart.
 pub fn short(disk: DiskNonce) -> String {
     disk.to_string()[..8].to_owned()
 }
@@ -203,10 +204,10 @@ impl Row<'_> {
             seconds @ ..7200 => format!("{} min ago", seconds / 60),
             seconds => format!("{} h ago", seconds / 3600),
         });
-        let known =
+        let optional =
             [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), last_contact];
-        let known = known.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        [self.id.to_string(), short(*nonce), self.role.to_owned()].into_iter().chain(known).collect()
+        let optional = optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
+        [self.id.to_string(), short(*nonce), self.role.to_owned()].into_iter().chain(optional).collect()
     }
 
     fn json(&self) -> serde_json::Value {
@@ -233,7 +234,7 @@ pub fn roster_at(endpoint: &str, timeout: Span) -> Result<Roster, CommandError> 
     })
 }
 
-/// Like [`roster_at`], but fails if a process with this id runs already.
+/// Like [`roster_at`], but fails if a process with this id is already running.
 pub fn roster_to_join(endpoint: &str, id: NodeId, timeout: Span) -> Result<Roster, CommandError> {
     let roster = roster_at(endpoint, timeout)?;
     let status = ask_status(endpoint, timeout).map_err(|error| cannot_join(endpoint, error))?;

@@ -70,8 +70,8 @@ impl StartInfo {
     }
 }
 
-/// Asks all members for their reports: first at the endpoints of the command line, then at further addresses that the
-/// reports name.
+/// Asks all members for their reports: first at the endpoints of the command line, then at any other addresses found
+/// in those reports.
 pub fn ask_all(global: &Global) -> Result<Vec<PolledMember>, CommandError> {
     let endpoints = endpoints(global)?;
     let timeout = global.timeout.min(REPORT_TIMEOUT);
@@ -111,7 +111,7 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
     Some(StartInfo::of(launch, &member.endpoint))
 }
 
-/// The client addresses of members in all reports.
+/// The members' client addresses, collected from all reports.
 pub fn addresses(members: &[PolledMember]) -> impl Iterator<Item = (&NodeId, &String)> {
     members.iter().filter_map(|member| member.answer.as_ref().ok()).flat_map(|report| &report.client_addresses)
 }
@@ -134,7 +134,7 @@ fn ask_each(endpoints: Vec<String>, timeout: Span) -> Vec<PolledMember> {
     std::thread::scope(|scope| {
         let threads: Vec<_> =
             endpoints.into_iter().map(|address| scope.spawn(move || PolledMember::ask(address, timeout))).collect();
-        threads.into_iter().map(|member| member.join().expect("asking does not panic")).collect()
+        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     })
 }
 
@@ -151,8 +151,8 @@ impl PolledMember {
             Err(error) => Err(without_errno(&error.into())),
         };
         let took = clock.now().since(started);
-        let middle_ns = started_ns + took.0 / 2;
-        let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(middle_ns) as i64);
+        let midpoint_ns = started_ns + took.0 / 2;
+        let clock_offset_ns = answer.as_ref().map_or(0, |report| report.host.unix_ns.wrapping_sub(midpoint_ns) as i64);
         let node = answer.as_ref().ok().map(|report| report.status.node);
         Self { endpoint, node, answer, took, clock_offset_ns, is_connected, start: None }
     }
@@ -186,10 +186,10 @@ impl PolledMember {
 /// The text of an error without its errno.
 fn without_errno(error: &io::Error) -> String {
     let text = error.to_string();
-    text.split_once(" (os error ").map_or_else(|| text.clone(), |(words, _)| words.to_lowercase())
+    text.split_once(" (os error ").map_or_else(|| text.clone(), |(message, _)| message.to_lowercase())
 }
 
-/// The states of all members that answered.
+/// The statuses of all members that answered.
 pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
     members.iter().filter_map(PolledMember::status)
 }

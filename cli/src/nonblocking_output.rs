@@ -2,7 +2,7 @@
 //!
 //! A write to a full pipe, a stopped terminal or a hanging disk can block for ever, and a member must not wait for it.
 //! So other threads only append to a buffer of at most [`BUFFER_MAX`] bytes, and one thread for each stream writes it
-//! out. Lines that do not fit are dropped, and the log reports how many once there is room again.
+//! out. Lines that do not fit are dropped, and their number is logged once there is room again.
 
 use std::{
     io::{self, ErrorKind, Write},
@@ -83,7 +83,7 @@ impl Stream {
         self.changed.notify_all();
     }
 
-    /// Writes out the buffer whenever it has lines, for ever.
+    /// Loops for ever, and writes out the buffer whenever it has lines.
     fn write_all(&self, write: impl Fn(&[u8])) {
         let mut state = self.lock();
         loop {
@@ -112,11 +112,11 @@ impl Stream {
     }
 }
 
-/// Writes all bytes. Gives up silently on a lasting error, such as a closed pipe or a full disk, because there is
+/// Writes all bytes. Gives up silently on a permanent error, such as a closed pipe or a full disk, because there is
 /// nowhere to report it.
-fn write_to(mut to: impl Write, mut bytes: &[u8]) {
+fn write_to(mut writer: impl Write, mut bytes: &[u8]) {
     while !bytes.is_empty() {
-        match to.write(bytes) {
+        match writer.write(bytes) {
             Ok(0) => return,
             Ok(written) => bytes = &bytes[written..],
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -124,5 +124,5 @@ fn write_to(mut to: impl Write, mut bytes: &[u8]) {
             Err(_) => return,
         }
     }
-    let _ = to.flush();
+    let _ = writer.flush();
 }

@@ -55,8 +55,8 @@ impl Global {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
-        let set = variables();
-        if all.iter().any(|(name, _)| set.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
+        let defined = variables();
+        if all.iter().any(|(name, _)| defined.iter().any(|it| it == name)) { all.into() } else { Vec::new() }
     }
 }
 
@@ -66,7 +66,7 @@ pub fn variables() -> Vec<String> {
     set.filter_map(|(name, _)| name.into_string().ok()).filter(|name| name.starts_with(PREFIX)).collect()
 }
 
-/// Treats an empty environment variable as unset: a script that passes on an unset variable often makes it empty.
+/// Treats an empty environment variable as unset: a script that forwards an unset variable often makes it empty.
 pub fn without_empty_variable(argument: Arg) -> Arg {
     let is_empty = |name| std::env::var_os(name).is_some_and(|value| value.is_empty());
     if argument.get_env().is_some_and(is_empty) { argument.env(None) } else { argument }

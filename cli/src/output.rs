@@ -1,7 +1,7 @@
-//! Printing: answers on stdout, notices for people on stderr, tables and short durations.
+//! Printing: answers on stdout, notices on stderr, and the formatting of tables and durations.
 //!
-//! `println!` and `eprintln!` panic when a write fails. Here a closed pipe ends the command silently, and a full disk
-//! under a log file does not stop a member.
+//! `println!` and `eprintln!` panic when a write fails. Here a closed pipe ends the command silently, and a log file on
+//! a full disk does not stop a member.
 //!
 //! Keys and values may hold any bytes, and a terminal interprets some of them as control sequences. So all output to a
 //! terminal is escaped here, whichever command prints it. Pipes and files get the exact bytes.
@@ -79,7 +79,7 @@ pub fn line(text: impl Display) -> Result<(), CommandError> {
     data(format!("{text}\n").as_bytes())
 }
 
-/// A duration in a few digits, rounded up to microseconds: `32us`, `2.0ms`, `3.0s`.
+/// Formats a duration compactly, rounded up to microseconds: `32us`, `2.0ms`, `3.0s`.
 pub fn format_span(length: Span) -> String {
     let us = length.0.div_ceil(1000);
     match us {
@@ -89,7 +89,7 @@ pub fn format_span(length: Span) -> String {
     }
 }
 
-/// Prints a line for people on stderr. Ignores errors: there is no other place to report them.
+/// Prints a human-readable line on stderr. Ignores errors: there is no other place to report them.
 pub fn notice(text: impl Display) {
     let line = format!("{text}\n");
     let line = escaped_if(&STDERR_IS_TERMINAL, line.as_bytes(), &['\n', '\t']);
@@ -108,8 +108,8 @@ pub fn columns(heading: &[&str], rows: &[Vec<String>]) -> String {
 /// Rows of left-aligned columns, two spaces apart. Columns are at least `widths` wide; wider cells enlarge `widths`, so
 /// that a table can be printed in several parts.
 pub fn aligned(widths: &mut [usize], rows: &[Vec<String>]) -> String {
-    for (width, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
-        widths[width] = widths[width].max(cell.chars().count());
+    for (column, cell) in rows.iter().flat_map(|row| (0..).zip(row)) {
+        widths[column] = widths[column].max(cell.chars().count());
     }
     let mut lines = String::new();
     for row in rows {

@@ -47,7 +47,7 @@ struct Phase {
     quorums: usize,
     /// Sizes of the smallest and the largest minimal quorum.
     sizes: (usize, usize),
-    /// The number of member failures that still leave a quorum, in the worst case and in the best case.
+    /// How many members can fail while a quorum remains, in the worst case and in the best case.
     survives: (usize, usize),
 }
 
@@ -56,8 +56,8 @@ impl QuorumReport {
         let members = system.members();
         let phase2 = minimal_quorums(members, |nodes| system.has_phase2_quorum(nodes));
         let phase1 = minimal_quorums(members, |nodes| system.has_phase1_quorum(nodes));
-        let stored = |node: NodeId| phase2.iter().filter(|quorum| quorum.contains(node)).count();
-        let load = members.iter().map(|node| (node, stored(node) * 1000 / phase2.len())).collect();
+        let quorum_count = |node: NodeId| phase2.iter().filter(|quorum| quorum.contains(node)).count();
+        let load = members.iter().map(|node| (node, quorum_count(node) * 1000 / phase2.len())).collect();
         let phases = [
             Phase::new("phase2", members, &phase2, |nodes| system.has_phase2_quorum(nodes)),
             Phase::new("phase1", members, &phase1, |nodes| system.has_phase1_quorum(nodes)),
@@ -112,21 +112,21 @@ impl QuorumReport {
 }
 
 impl Phase {
-    fn new(name: &'static str, members: NodeSet, smallest: &[NodeSet], is_quorum: impl Fn(NodeSet) -> bool) -> Self {
-        let least = smallest.iter().map(|quorum| quorum.len()).min().expect("a checked system has quorums");
-        let most = smallest.iter().map(|quorum| quorum.len()).max().expect("a checked system has quorums");
-        let fatal = members.subsets().filter(|failed| !is_quorum(members.difference(*failed)));
+    fn new(name: &'static str, members: NodeSet, minimal: &[NodeSet], is_quorum: impl Fn(NodeSet) -> bool) -> Self {
+        let min_size = minimal.iter().map(|quorum| quorum.len()).min().expect("a checked system has quorums");
+        let max_size = minimal.iter().map(|quorum| quorum.len()).max().expect("a checked system has quorums");
+        let fatal_failures = members.subsets().filter(|failed| !is_quorum(members.difference(*failed)));
         let fewest_fatal =
-            fatal.map(|failed| failed.len()).min().expect("no quorum is left when all members have failed");
-        let survives = (fewest_fatal - 1, members.len() - least);
-        Self { name, quorums: smallest.len(), sizes: (least, most), survives }
+            fatal_failures.map(|failed| failed.len()).min().expect("no quorum is left when all members have failed");
+        let survives = (fewest_fatal - 1, members.len() - min_size);
+        Self { name, quorums: minimal.len(), sizes: (min_size, max_size), survives }
     }
 }
 
 /// All minimal quorums: sets that stop being a quorum if any one member is removed.
 fn minimal_quorums(members: NodeSet, is_quorum: impl Fn(NodeSet) -> bool) -> Vec<NodeSet> {
-    let needed = |set: NodeSet| set.iter().all(|node| !is_quorum(set.without(node)));
-    members.subsets().filter(|set| is_quorum(*set) && needed(*set)).collect()
+    let is_minimal = |set: NodeSet| set.iter().all(|node| !is_quorum(set.without(node)));
+    members.subsets().filter(|set| is_quorum(*set) && is_minimal(*set)).collect()
 }
 
 fn percent(per_mille: usize) -> String {

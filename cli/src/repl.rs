@@ -35,14 +35,15 @@ const LINE_MAX: u64 = 8 << 20;
 /// Timeout for each page of keys during tab completion. The line cannot be edited meanwhile.
 const COMPLETION_TIMEOUT: Span = Span::secs(2);
 
-/// Runs until the input ends. In a pipe the exit code is that of the worst line; on a terminal it does not depend on
-/// the answers.
+/// Runs until the input ends. With piped input, the exit code is the most severe one of any line. On a terminal it
+/// does not depend on the answers.
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (connection, interrupts) = (Connection::open(global)?, Interrupts::handle()?);
     let mut interpreter = Interpreter { global, connection, interrupts };
-    let ended = if io::stdin().is_terminal() { on_terminal(&mut interpreter) } else { piped(&mut interpreter) };
+    let result =
+        if io::stdin().is_terminal() { run_on_terminal(&mut interpreter) } else { run_piped(&mut interpreter) };
     interpreter.connection.close();
-    ended
+    result
 }
 
 struct Interpreter<'a> {
@@ -67,7 +68,7 @@ impl Interpreter<'_> {
         let input_line = input_line.strip_prefix("ios ").unwrap_or(input_line);
         let (first, rest) = input_line.trim().split_once(' ').unwrap_or((input_line.trim(), ""));
         let parsed = text::parse_line(input_line);
-        let other = match (first.to_lowercase().as_str(), rest.trim()) {
+        let non_request = match (first.to_lowercase().as_str(), rest.trim()) {
             ("", _) => return Ok(LineOutcome::Done),
             ("exit" | "quit", "") => return Ok(LineOutcome::End),
             ("help" | "?", "" | "help" | "exit" | "quit") => Some(ParsedLine::Help(help())),
@@ -75,7 +76,7 @@ impl Interpreter<'_> {
             ("help" | "?", command) => programs::read(&format!("{command} --help"), false),
             _ => programs::read(input_line.trim(), parsed.is_ok()),
         };
-        match other {
+        match non_request {
             Some(ParsedLine::Help(text)) => return line(text).map(|()| LineOutcome::Done),
             Some(ParsedLine::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
             Some(ParsedLine::Program(program)) => {
@@ -156,10 +157,10 @@ fn describe(verb: &Verb) -> String {
     format!("    {}{space}{}: {}\n", verb.name, verb.arguments, verb.meaning)
 }
 
-/// Runs all lines of a pipe, including those after one that failed.
-fn piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
+/// Runs every line of piped input, and continues after a line fails.
+fn run_piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
     let mut input = io::stdin().lock();
-    let (mut worst, mut failed, mut first) = (Exit::Ok, 0, 0);
+    let (mut worst, mut failures, mut first_failed) = (Exit::Ok, 0, 0);
     for number in 1.. {
         let mut input_line = Vec::new();
         let read = input.by_ref().take(LINE_MAX).read_until(b'\n', &mut input_line);
@@ -181,24 +182,24 @@ fn piped(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
             LineOutcome::Failed(exit) => {
                 // An unknown outcome is the worst: the caller must not overlook it.
                 worst = if [worst, exit].contains(&Exit::Unknown) { Exit::Unknown } else { worst.max(exit) };
-                (failed, first) = (failed + 1, if failed == 0 { number } else { first });
+                (failures, first_failed) = (failures + 1, if failures == 0 { number } else { first_failed });
             }
         }
     }
-    match failed {
+    match failures {
         0 => {}
-        1 => output::notice(format_args!("ios: line {first} failed")),
-        _ => output::notice(format_args!("ios: {failed} lines failed, first line {first}")),
+        1 => output::notice(format_args!("ios: line {first_failed} failed")),
+        _ => output::notice(format_args!("ios: {failures} lines failed, first line {first_failed}")),
     }
     Ok(worst)
 }
 
-fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
-    let failed = |error: ReadlineError| CommandError::system("use the terminal", error);
+fn run_on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> {
+    let to_error = |error: ReadlineError| CommandError::system("use the terminal", error);
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(true).build();
-    let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(failed)?;
-    let for_keys = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
-    editor.set_helper(Some(LineHelper::new(Connection::open(&for_keys)?)));
+    let mut editor: Editor<LineHelper, FileHistory> = Editor::with_config(config).map_err(to_error)?;
+    let completion_options = Global { timeout: COMPLETION_TIMEOUT, ..interpreter.global.clone() };
+    editor.set_helper(Some(LineHelper::new(Connection::open(&completion_options)?)));
     let history = history_file();
     if let Some(history) = &history {
         // Fails on the first use, when there is no history yet.
@@ -214,7 +215,7 @@ fn on_terminal(interpreter: &mut Interpreter<'_>) -> Result<Exit, CommandError> 
             }
             Err(ReadlineError::Interrupted) => output::notice("(to exit, type `exit` or press Ctrl-D)"),
             Err(ReadlineError::Eof) => break,
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(to_error(error)),
         }
     }
     if let Some(history) = &history

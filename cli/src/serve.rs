@@ -62,7 +62,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let listen = Listen { peer, client, http, etcd, metrics };
     file.listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why))?;
     exit_on_panic();
-    // Signal handlers are installed before the start, which can be slow. Without them, a member that is PID 1 of a
+    // Signal handlers are installed before startup, which can be slow. Without them, a member that is PID 1 of a
     // container would ignore signals until it has started.
     let stopper = Arc::new(OnceLock::new());
     stop_on_signals(stopper.clone())?;
@@ -82,8 +82,8 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let is_new = (serve.init || join.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
     if is_new {
         let formatted = match &join {
-            Some(running) => {
-                let roster = member::roster_to_join(running, id, global.timeout)?;
+            Some(endpoint) => {
+                let roster = member::roster_to_join(endpoint, id, global.timeout)?;
                 file.add_members(id, &roster);
                 iosdb_server::format_to_join(&data, id, &file.configuration, &roster)
             }
@@ -93,9 +93,9 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         if serve.init && global.config.is_none() {
             warn_about_new_cluster(&file, id, &data);
         }
-    } else if let Some(running) = join.filter(|_| Directory::is_joining(&data)) {
+    } else if let Some(endpoint) = join.filter(|_| Directory::is_joining(&data)) {
         // This disk's log may not contain the current addresses yet.
-        match member::roster_at(&running, global.timeout) {
+        match member::roster_at(&endpoint, global.timeout) {
             Ok(roster) => file.add_members(id, &roster),
             Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
         }
@@ -105,9 +105,9 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let server = Server::start(config_of(&file, id, data.clone()), empty_store(&file));
     let server = server.map_err(|error| start_error(error, &file, &command))?;
     stopper.set(server.stopper()).expect("there is one server");
-    thread("free memory", allocator::return_free_memory)?;
+    spawn_thread("free memory", allocator::return_free_memory)?;
     if let Some(disk) = NewDisk::of(global, serve, &file, id, &data) {
-        thread("new disk", move || disk.get_vote())?;
+        spawn_thread("new disk", move || disk.get_vote())?;
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_of(end, &file, &command)
@@ -133,7 +133,7 @@ fn exit_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Result<E
     }
 }
 
-/// Warns if all users can read the data directory. `ios init` creates it with fewer permissions.
+/// Warns if all users can read the data directory. `ios init` creates it with stricter permissions.
 fn warn_if_readable(data: &Path) {
     if Directory::is_open_to_all(data) {
         let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
@@ -165,7 +165,7 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
             format!("the restore into data directory {path} has not finished. Run the same `ios restore` again");
         return CommandError::new(Exit::Usage, message);
     }
-    let next = match &error {
+    let next_command = match &error {
         ServerError::Directory(Missing(_) | Blank(_)) => command.text().map(|text| format!("{text} --init")),
         ServerError::Directory(Formatted(_)) => command.text(),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -173,15 +173,14 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         }
         _ => None,
     };
-    let is_new = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let replacement =
-        new_disk::advice::after_start(&error, file, command).or_else(|| ownership_advice(&error, command));
+    let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
+    let advice = new_disk::advice::after_start(&error, file, command).or_else(|| ownership_advice(&error, command));
     let mut error = CommandError::server(error);
-    if is_new && command.config.is_none() {
+    if is_unformatted && command.config.is_none() {
         error.message += ", and without --config its cluster has one member";
     }
-    error.message.extend(next.into_iter().flat_map(|next| [": ".to_owned(), next]));
-    error.message.extend(replacement);
+    error.message.extend(next_command.into_iter().flat_map(|next_command| [": ".to_owned(), next_command]));
+    error.message.extend(advice);
     error
 }
 
@@ -241,7 +240,7 @@ fn config_of(file: &ClusterFile, id: NodeId, data: PathBuf) -> ServerConfig {
     }
 }
 
-/// The member that `--id` names. If the file lists several members, there is no default, because every machine would
+/// The member that `--id` selects. If the file lists several members, there is no default, because every machine would
 /// then run as the same member.
 pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Global) -> Result<NodeId, CommandError> {
     let known: Vec<String> = file.members.iter().map(|member| member.id.0.to_string()).collect();
@@ -270,7 +269,7 @@ pub fn member_id(file: &ClusterFile, arguments: &MemberArguments, global: &Globa
     Err(CommandError::new(Exit::Usage, message))
 }
 
-/// The data directory that the options name.
+/// The data directory: `--data`, or else the default for this member.
 pub fn data(arguments: &MemberArguments, id: NodeId) -> PathBuf {
     arguments.data.clone().unwrap_or_else(|| PathBuf::from(format!("ios-data-{}", id.0)))
 }
@@ -304,7 +303,7 @@ fn stop(server: &OnceLock<Stopper>) {
         notice("ios: the member does not stop, perhaps because its disk hangs; it is ended as in a crash");
         nonblocking_output::exit(Exit::Error as i32);
     };
-    if let Err(error) = thread("stop timeout", give_up) {
+    if let Err(error) = spawn_thread("stop timeout", give_up) {
         notice(format_args!("ios: {error}"));
     }
 }
@@ -326,14 +325,14 @@ fn stop_on_signals(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
 }
 
 fn stop_at_end_of_input(server: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
-    thread("input", move || {
+    spawn_thread("input", move || {
         let mut ignored = [0; 256];
         while !matches!(io::stdin().read(&mut ignored), Ok(0) | Err(_)) {}
         stop(&server);
     })
 }
 
-fn thread(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CommandError> {
+fn spawn_thread(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CommandError> {
     let started = std::thread::Builder::new().name(name.to_owned()).spawn(body);
     started.map(drop).map_err(|error| CommandError::system("start a thread", error))
 }

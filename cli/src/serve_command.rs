@@ -61,13 +61,13 @@ impl ServeCommand<'_> {
 
     /// The description of this process that is sent to other members. `client` is the member's client address.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
-        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let is_main_process = match env::var_os("SYSTEMD_EXEC_PID") {
             Some(pid) => pid == *std::process::id().to_string(),
             // systemd before version 248 does not set the variable.
             None => std::os::unix::process::parent_id() == 1,
         };
-        let service = service(&groups, is_main_process).filter(|_| env::var_os("INVOCATION_ID").is_some());
+        let service = service(&cgroups, is_main_process).filter(|_| env::var_os("INVOCATION_ID").is_some());
         let (start, stop) = match service {
             Some((systemctl, unit)) => (format!("{systemctl} restart {unit}"), format!("{systemctl} stop {unit}")),
             None => (self.text()?, format!("kill {}", std::process::id())),
@@ -87,12 +87,12 @@ impl ServeCommand<'_> {
 /// Finds the systemd service that runs this member in the text of `/proc/self/cgroup`. Returns the `systemctl` command
 /// and the unit's name. A terminal or a CI runner can be a service too, so a service counts only if this is its main
 /// process or if its name contains the word `ios`.
-fn service(groups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
-    let (above, unit) =
-        groups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;
-    let is_named = unit.split(['-', '_', '@', '.']).any(|word| word == "ios");
-    let systemctl = if above.contains("/user@") { "systemctl --user" } else { "systemctl" };
-    ((is_main_process || is_named) && quoted(unit) == unit).then_some((systemctl, unit))
+fn service(cgroups: &str, is_main_process: bool) -> Option<(&'static str, &str)> {
+    let (parent_path, unit) =
+        cgroups.lines().filter_map(|line| line.rsplit_once('/')).find(|it| it.1.ends_with(".service"))?;
+    let is_named_ios = unit.split(['-', '_', '@', '.']).any(|word| word == "ios");
+    let systemctl = if parent_path.contains("/user@") { "systemctl --user" } else { "systemctl" };
+    ((is_main_process || is_named_ios) && quoted(unit) == unit).then_some((systemctl, unit))
 }
 
 #[cfg(test)]
@@ -117,8 +117,8 @@ mod tests {
         assert_eq!(service("0::/system.slice/store.service\n", true), Some(("systemctl", "store.service")));
         let wrapped = service("0::/system.slice/system-ios.slice/ios@0.service\n", false);
         assert_eq!(wrapped, Some(("systemctl", "ios@0.service")));
-        let of_user = service("0::/user.slice/user-7.slice/user@7.service/app.slice/ios.service\n", true);
-        assert_eq!(of_user, Some(("systemctl --user", "ios.service")));
+        let user_service = service("0::/user.slice/user-7.slice/user@7.service/app.slice/ios.service\n", true);
+        assert_eq!(user_service, Some(("systemctl --user", "ios.service")));
         assert_eq!(service("0::/system.slice/gitlab-runner.service\n", false), None);
         assert_eq!(service("0::/user.slice/user-0.slice/session-3.scope\n", true), None);
     }

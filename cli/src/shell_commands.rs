@@ -1,4 +1,4 @@
-//! Parts of the shell commands that messages print, ready to be pasted.
+//! Helpers that build the ready-to-paste shell commands in messages.
 
 use iosdb_server::Owner;
 use std::{
@@ -31,11 +31,11 @@ pub fn absolute_text(path: &Path) -> Option<String> {
 
 /// `ios` if a shell finds this program under that name, otherwise its path.
 pub fn program() -> String {
-    let Ok(own) = env::current_exe() else { return "ios".to_owned() };
+    let Ok(own_path) = env::current_exe() else { return "ios".to_owned() };
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).map(|folder| folder.join("ios")).find(|program| program.is_file());
-    let is_own = found.and_then(|found| found.canonicalize().ok()).is_some_and(|found| found == own);
-    if is_own { "ios".to_owned() } else { own.display().to_string() }
+    let is_on_path = found.and_then(|found| found.canonicalize().ok()).is_some_and(|found| found == own_path);
+    if is_on_path { "ios".to_owned() } else { own_path.display().to_string() }
 }
 
 /// Whether the command that starts a member goes through systemd.
@@ -43,7 +43,7 @@ pub fn is_service(start: &str) -> bool {
     start.starts_with("systemctl ")
 }
 
-/// A command with which root runs `command` as another user, who needs no entry in `/etc/passwd`.
+/// Wraps `command` so that root runs it as another user. That user needs no entry in `/etc/passwd`.
 pub fn as_user(Owner { user, group }: Owner, command: &str) -> String {
     format!("setpriv --reuid={user} --regid={group} --clear-groups env {command}")
 }

@@ -24,7 +24,7 @@ pub const STOP: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
 /// The signals that ask a service to reload its settings or to reopen its log. Without a handler, they kill the
 /// process.
 pub const RELOAD: [i32; 3] = [SIGHUP, SIGUSR1, SIGUSR2];
-/// The signals that a wrapper such as `ios lock` passes on to its command.
+/// The signals that a wrapper such as `ios lock` forwards to its command.
 pub const FORWARDED: [i32; 9] = [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGABRT, SIGWINCH];
 
 /// Whether the process has a controlling terminal. This is evaluated before the first handler is installed, because a
@@ -80,8 +80,8 @@ pub fn stop_service_with(stop: fn(i32)) -> Result<(), CommandError> {
     })
 }
 
-/// Lets a write beyond `ulimit -f` fail with an error. Without a handler, SIGXFSZ kills the process before it can clean
-/// up.
+/// Makes a write beyond `ulimit -f` fail with an error. Without a handler, SIGXFSZ kills the process before it can
+/// clean up.
 pub fn survive_file_size_limit() -> Result<(), CommandError> {
     handle(&[SIGXFSZ], drop)
 }

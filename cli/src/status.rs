@@ -50,7 +50,7 @@ const HEADING: [&str; 14] = [
     "SYNC P99",
     "VERSION",
 ];
-/// Number of columns that fit a terminal of 80 characters.
+/// Number of columns that fit an 80-character terminal.
 const NARROW_COLUMNS: usize = 8;
 
 struct StatusReport<'a> {
@@ -186,7 +186,7 @@ mod tests {
         "#]]
         .assert_eq(&report.table(NARROW_COLUMNS));
         // The addresses and counters are as long as in a large cluster that has run for a long time.
-        let far = |id| {
+        let aged_member = |id| {
             let mut member = member(id, |report| {
                 report.status.view = View { round: 1234, node: NodeId(2) };
                 report.status.commit_index = Index(123_456_789);
@@ -195,7 +195,7 @@ mod tests {
             member.endpoint = format!("192.168.100.{}:7200", 100 + id);
             member
         };
-        let members = [far(0), far(1), far(2)];
+        let members = [aged_member(0), aged_member(1), aged_member(2)];
         let table = StatusReport { members: &members, findings: &[] }.table(NARROW_COLUMNS);
         assert!(table.lines().count() == 4 && table.lines().all(|line| line.trim_end().len() <= 80), "{table}");
         assert!(report.lines()[1].starts_with("node=n1 address=127.0.0.1:8081 role=follower"), "{:?}", report.lines());

@@ -11,17 +11,17 @@ use std::{
 
 /// Creates a new directory in `parent`, named after this process and accessible to this user only.
 pub fn create(parent: &Path, name: &str) -> Result<PathBuf, CommandError> {
-    let failed = |path: &Path, error| CommandError::system(&format!("make {}", path.display()), error);
-    let parent = parent.canonicalize().map_err(|error| failed(parent, error))?;
+    let to_error = |path: &Path, error| CommandError::system(&format!("make {}", path.display()), error);
+    let parent = parent.canonicalize().map_err(|error| to_error(parent, error))?;
     let pid = std::process::id();
     let mut path = parent.join(format!("{name}-{pid}"));
-    // An earlier process with the same id may have left its directory.
-    for count in 1.. {
+    // An earlier process with the same id may have left its directory behind.
+    for suffix in 1.. {
         match DirBuilder::new().mode(0o700).create(&path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                path = parent.join(format!("{name}-{pid}-{count}"));
+                path = parent.join(format!("{name}-{pid}-{suffix}"));
             }
-            created => return created.map(|()| path.clone()).map_err(|error| failed(&path, error)),
+            created => return created.map(|()| path.clone()).map_err(|error| to_error(&path, error)),
         }
     }
     unreachable!("one of the names is free")

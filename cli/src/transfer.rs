@@ -38,7 +38,7 @@ fn print(leader: Option<NodeId>, global: &Global) -> Result<Exit, CommandError> 
     Ok(Exit::Ok)
 }
 
-/// The leader that a member follows.
+/// Asks the member at `endpoint` who leads now.
 fn new_leader(endpoint: &str, global: &Global) -> Option<NodeId> {
     match ask(endpoint, &ClientRequest::new(0, Body::Hello), global.timeout).ok()? {
         ClientResponse::Welcome { leader, .. } => leader,

@@ -2,7 +2,8 @@
 //!
 //! To restore a backup, every initial member of the new cluster formats its data directory with that state. Then the
 //! members connect and bootstrap their cluster as usual, with a new id. The first leader proposes a *start*: a log
-//! entry with the leader's time of day. Revisions, lease ids and session ids continue at [`first_number`] of that time.
+//! entry with the leader's time of day. Revisions, lease ids and session ids continue from a number that
+//! [`first_number`] derives from that time.
 //!
 //! # Why it is safe
 //! - *One backup.* Members refuse each other unless all were restored from the same backup: see
@@ -10,12 +11,12 @@
 //!   either all of them have the same state, or there is no cluster.
 //! - *One start.* The formatted state depends on no clock. The time of day enters only through the log, so all members
 //!   execute the same start, even after a crash. Several leaders might each propose a start. The first in the log
-//!   counts, and the others do nothing.
+//!   takes effect, and the others do nothing.
 //! - *No request before the start.* A leader proposes client requests only after it has executed a start, and no member
 //!   serves reads or watches until it has executed one. So no client sees a revision or id of the old cluster as
 //!   current.
 //! - *No number is issued twice.* Two restores share no state, but time passes between them. Each restored cluster
-//!   starts its numbers at the count of microseconds since 1970, and on average issues fewer than one number per
+//!   starts numbering at the time in microseconds since 1970, and on average issues fewer than one number per
 //!   microsecond. This relies on the clock of the first leader.
 //! - *No old client state remains.* Old sessions have ended, and old leases have new ids. Watches
 //!   and reads of old revisions are refused as compacted, because the changes after the backup are unknown.
@@ -35,7 +36,7 @@ use crate::{
 
 pub use crate::service::origin::{Origin, RESTORE_GAP, RestoredLeases, clock_number, first_number};
 
-/// Formats a data directory with the state of a backup. Yields the operations in their order; each must be durable
+/// Formats a data directory with the state of a backup. Yields the disk operations in order; each must be durable
 /// before the next. The last one creates the identity.
 #[derive(Clone, Debug)]
 pub struct Restoration<S> {

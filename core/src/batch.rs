@@ -6,7 +6,7 @@
 //! change   03  level u8  the next configuration, in postcard
 //! start    04  time of day u64, in nanoseconds since 1970
 //! client   02  log time u64  count u32  view u64+u8  since u64  (caller? command)*
-//! caller   04  length u8  the caller of all following commands, up to the next one
+//! caller   04  length u8  the caller of all commands up to the next caller record
 //! command  00                                                            register a session
 //!          01  session u64+u32  sequence u64  acked u64  length u32  payload    a request
 //!          02  session u64+u32                                           keep a session alive
@@ -105,10 +105,10 @@ const CLOSE: u8 = 3;
 const CALLER: u8 = 4;
 
 /// Offsets of `view` and `since` in a client batch.
-const VIEW: usize = 1 + 8 + 4;
-const SINCE: usize = VIEW + 9;
+const VIEW_OFFSET: usize = 1 + 8 + 4;
+const SINCE_OFFSET: usize = VIEW_OFFSET + 9;
 /// Bytes of a client batch before its first command.
-const HEAD: usize = SINCE + 8;
+const HEADER_LEN: usize = SINCE_OFFSET + 8;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
@@ -159,7 +159,7 @@ impl Batch {
         Self::from_checked(Bytes::from_static(&[NOOP]))
     }
 
-    /// The entry that ends an epoch, and names the configuration of the next one.
+    /// The entry that ends an epoch, and carries the configuration of the next one.
     pub fn change(change: &Change) -> Self {
         // The level comes first, because a higher level may encode the rest differently.
         let head = Vec::from([CHANGE, u8::try_from(change.level).expect("levels are few")]);
@@ -182,13 +182,13 @@ impl Batch {
         self.bytes()[0] == CHANGE
     }
 
-    /// The lowest [level] that a cluster needs for its log to hold this batch.
+    /// The lowest cluster [level] at which this batch may appear in the log.
     #[inline]
     pub fn level(&self) -> u32 {
         if self.is_change() { u32::from(self.bytes()[1]) } else { level::FIRST_LEVEL }
     }
 
-    /// The epoch and the configuration that a change names; `None` for other batches.
+    /// The epoch and the configuration that a change introduces; `None` for other batches.
     pub fn changes_to(&self) -> Option<Change> {
         if self.is_change() { read_change(self.bytes()) } else { None }
     }
@@ -233,8 +233,8 @@ impl Batch {
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
             _ => {
-                let view = View { round: word(VIEW), node: NodeId(self.bytes()[SINCE - 1]) };
-                Some(Stamp { time: Time(word(1)), view, since: Index(word(SINCE)) })
+                let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[SINCE_OFFSET - 1]) };
+                Some(Stamp { time: Time(word(1)), view, since: Index(word(SINCE_OFFSET)) })
             }
         }
     }
@@ -256,19 +256,19 @@ impl Batch {
 
     /// The commands in order, each with its caller.
     pub fn calls(&self) -> impl Iterator<Item = (CallerRef<'_>, Command<&[u8]>)> {
-        let mut rest = Reader::new(self.bytes());
+        let mut reader = Reader::new(self.bytes());
         (0..self.len()).map(move |_| {
-            let command = rest.command().expect("checked by decode");
-            (rest.caller, command)
+            let command = reader.command().expect("checked by decode");
+            (reader.caller, command)
         })
     }
 
     /// Like [`Batch::calls`], with payloads that share the batch's memory.
     pub fn owned_calls(&self) -> impl Iterator<Item = (Caller, Command)> {
-        let mut shared = Caller::ANONYMOUS;
+        let mut last_caller = Caller::ANONYMOUS;
         self.calls().map(move |(caller, command)| {
-            if shared.borrowed() != caller {
-                shared = caller.to_caller();
+            if last_caller.borrowed() != caller {
+                last_caller = caller.to_caller();
             }
             let command = match command {
                 Command::Register => Command::Register,
@@ -278,7 +278,7 @@ impl Batch {
                 Command::KeepAlive { session } => Command::KeepAlive { session },
                 Command::Close { session } => Command::Close { session },
             };
-            (shared.clone(), command)
+            (last_caller.clone(), command)
         })
     }
 }
@@ -328,7 +328,7 @@ impl fmt::Debug for Batch {
 /// Collects commands into a client batch. It keeps its buffer from one batch to the next.
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
-    /// The encoded batch so far. Its head is filled in at the end.
+    /// The encoded batch so far. Its header is filled in by `finish`.
     bytes: Vec<u8>,
     count: u32,
     /// The position in `bytes` of the most recently written caller.
@@ -344,8 +344,8 @@ impl Default for BatchBuilder {
 impl BatchBuilder {
     /// An empty batch with room for commands of `capacity` bytes in total.
     pub fn with_capacity(capacity: usize) -> Self {
-        let mut bytes = Vec::with_capacity(HEAD + capacity);
-        bytes.resize(HEAD, 0);
+        let mut bytes = Vec::with_capacity(HEADER_LEN + capacity);
+        bytes.resize(HEADER_LEN, 0);
         Self { bytes, count: 0, caller: 0..0 }
     }
 
@@ -360,7 +360,7 @@ impl BatchBuilder {
 
     /// Encoded size of the commands in bytes.
     pub fn size(&self) -> usize {
-        self.bytes.len() - HEAD
+        self.bytes.len() - HEADER_LEN
     }
 
     /// Adds a command of the anonymous caller.
@@ -392,31 +392,31 @@ impl BatchBuilder {
             }
             Command::KeepAlive { session } => {
                 self.bytes.push(KEEP_ALIVE);
-                self.session(*session);
+                self.push_session(*session);
             }
             Command::Close { session } => {
                 self.bytes.push(CLOSE);
-                self.session(*session);
+                self.push_session(*session);
             }
         }
         self.count += 1;
     }
 
-    /// Returns the batch with log time `stamp`, in a buffer of its exact size, and starts a new, empty batch.
+    /// Returns the batch with log time `stamp`, in an exactly sized buffer, and starts a new, empty batch.
     pub fn finish(&mut self, stamp: Stamp) -> Batch {
         self.bytes[0] = CLIENT;
         self.bytes[1..9].copy_from_slice(&stamp.time.0.to_le_bytes());
-        self.bytes[9..VIEW].copy_from_slice(&self.count.to_le_bytes());
-        self.bytes[VIEW..SINCE - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
-        self.bytes[SINCE - 1] = stamp.view.node.0;
-        self.bytes[SINCE..HEAD].copy_from_slice(&stamp.since.0.to_le_bytes());
+        self.bytes[9..VIEW_OFFSET].copy_from_slice(&self.count.to_le_bytes());
+        self.bytes[VIEW_OFFSET..SINCE_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
+        self.bytes[SINCE_OFFSET - 1] = stamp.view.node.0;
+        self.bytes[SINCE_OFFSET..HEADER_LEN].copy_from_slice(&stamp.since.0.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
-        self.bytes.truncate(HEAD);
+        self.bytes.truncate(HEADER_LEN);
         (self.count, self.caller) = (0, 0..0);
         batch
     }
 
-    fn session(&mut self, session: SessionId) {
+    fn push_session(&mut self, session: SessionId) {
         self.bytes.extend_from_slice(&session.index.0.to_le_bytes());
         self.bytes.extend_from_slice(&session.position.to_le_bytes());
     }
@@ -434,8 +434,8 @@ fn is_batch(bytes: &[u8]) -> bool {
         Some(&CHANGE) => read_change(bytes).is_some(),
         Some(&CLIENT) => {
             let Some(count) = read_u32(bytes, 9) else { return false };
-            let mut rest = Reader::new(bytes);
-            (0..count).all(|_| rest.command().is_some()) && rest.at == bytes.len()
+            let mut reader = Reader::new(bytes);
+            (0..count).all(|_| reader.command().is_some()) && reader.at == bytes.len()
         }
         _ => false,
     }
@@ -446,9 +446,9 @@ fn is_batch(bytes: &[u8]) -> bool {
 fn read_change(bytes: &[u8]) -> Option<Change> {
     let [CHANGE, level, rest @ ..] = bytes else { return None };
     let (change, rest): (Change, _) = postcard::take_from_bytes(rest).ok()?;
-    let is_known =
+    let is_level_valid =
         change.level == u32::from(*level) && (level::FIRST_LEVEL..=level::NEWEST_LEVEL).contains(&change.level);
-    (is_known && rest.is_empty()).then_some(change)
+    (is_level_valid && rest.is_empty()).then_some(change)
 }
 
 struct Reader<'a> {
@@ -460,7 +460,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(batch: &'a [u8]) -> Self {
-        Self { bytes: batch, at: HEAD, caller: CallerRef::default() }
+        Self { bytes: batch, at: HEADER_LEN, caller: CallerRef::default() }
     }
 
     fn command(&mut self) -> Option<Command<&'a [u8]>> {
@@ -558,7 +558,7 @@ mod tests {
         assert_eq!((noop.stamp(), noop.len(), noop.is_noop()), (None, 0, true));
     }
 
-    /// A change of each level.
+    /// One change for each level.
     fn changes() -> [Change; 2] {
         let draft = ConfigurationDraft { window: 7, ..Default::default() };
         let (disks, addresses) = (vec![DiskNonce(9)], vec![Default::default()]);
@@ -574,9 +574,9 @@ mod tests {
             assert_eq!((change.stamp(), change.len(), change.is_noop()), (None, 0, false));
             assert_eq!(change.to_string(), "change to epoch 3");
             assert_eq!(change.level(), level);
-            let mut later = change.bytes().to_vec();
-            later[1] += 3;
-            assert_eq!(Batch::decode(Bytes::from(later)), Err(BatchError), "of a version that this program lacks");
+            let mut future_level = change.bytes().to_vec();
+            future_level[1] += 3;
+            assert_eq!(Batch::decode(Bytes::from(future_level)), Err(BatchError), "an unknown level is rejected");
         }
         assert_eq!(batch().changes_to(), None);
     }

@@ -1,14 +1,14 @@
 //! The caller of a request: user, network address and program.
 //!
 //! The member that holds the connection sets user and address, so a client cannot forge them. The client reports the
-//! program name itself, and nothing verifies it. A [`Caller`] is made once for each connection, and shared by its
+//! program name itself, and nothing verifies it. A [`Caller`] is created once per connection, and shared by its
 //! requests. It has the same encoding as in a [batch](crate::batch), so a member that applies a write borrows the
 //! batch's bytes as a [`CallerRef`]:
 //!
 //! ```text
 //! length u8, then IP address and port (0, 6 or 18 bytes)     length u8, then the user     the program
 //! ```
-//! The anonymous caller has no bytes.
+//! The encoding of the anonymous caller is empty.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::{
@@ -41,9 +41,9 @@ impl core::error::Error for UserNameError {}
 
 impl Caller {
     pub const ANONYMOUS: Caller = Caller(None);
-    /// The longest user name, in bytes.
+    /// Maximum length of a user name, in bytes.
     pub const USER_MAX: usize = 160;
-    /// The longest name of a program, in bytes.
+    /// Maximum length of a program name, in bytes.
     pub const PROGRAM_MAX: usize = 64;
 
     /// A caller with an address, but no user or program.
@@ -65,7 +65,7 @@ impl Caller {
         Ok(Self::from_parts([address, user.as_bytes(), program]))
     }
 
-    /// This caller with the name of its program. The name appears in logs and terminals, so it is cut to
+    /// This caller with the name of its program. The name appears in logs and terminals, so it is truncated to
     /// [`Caller::PROGRAM_MAX`] bytes, and each byte that is not printable ASCII becomes `?`.
     #[must_use]
     pub fn with_program(&self, name: impl AsRef<[u8]>) -> Self {
@@ -91,7 +91,7 @@ impl Caller {
 impl<'a> CallerRef<'a> {
     /// The authenticated user: the identity in the client's TLS certificate.
     pub fn user(self) -> Option<&'a str> {
-        text(self.parts()[1])
+        non_empty_str(self.parts()[1])
     }
 
     /// The address from which the client has connected to its member.
@@ -103,7 +103,7 @@ impl<'a> CallerRef<'a> {
 
     /// The program name that the client reports. It is not authenticated.
     pub fn program(self) -> Option<&'a str> {
-        text(self.parts()[2])
+        non_empty_str(self.parts()[2])
     }
 
     #[inline]
@@ -139,7 +139,7 @@ impl<'a> CallerRef<'a> {
     }
 }
 
-fn text(bytes: &[u8]) -> Option<&str> {
+fn non_empty_str(bytes: &[u8]) -> Option<&str> {
     str::from_utf8(bytes).ok().filter(|text| !text.is_empty())
 }
 

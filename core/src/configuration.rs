@@ -44,11 +44,11 @@ pub struct ConfigurationDraft {
     pub application: String,
 }
 
-/// A leader lease. A member that acknowledges a heartbeat does not promise another leader's view for `duration` by its
+/// A leader lease. A member that acknowledges a heartbeat makes no promise to another leader for `duration`, by its
 /// own clock. All members must use the same values, so this is not a local setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lease {
-    /// Duration by the clock of the member that grants the lease.
+    /// How long the lease lasts, measured by the clock of the member that grants it.
     pub duration: Span,
     /// The largest rate error of any member's clock, in parts per million. The correctness of reads relies on this
     /// bound.
@@ -58,7 +58,7 @@ pub struct Lease {
 impl Lease {
     /// The shortest and the longest duration.
     pub const DURATION: (Span, Span) = (Span::millis(1), Span::secs(3600));
-    /// The largest rate error that can be configured: one tenth.
+    /// The largest rate error that can be configured: 10%.
     pub const CLOCK_ERROR_PPM_MAX: u32 = 100_000;
 
     fn is_within_bounds(&self) -> bool {
@@ -132,17 +132,17 @@ pub enum ConfigurationError {
     Application(usize),
     /// A change has a [level] that this program does not support.
     Level(u32),
-    /// A change names another application.
+    /// A change specifies a different application.
     OtherApplication,
     /// A change shortens the session lifetime. The value is the current lifetime.
     ShorterTtl(Span),
-    /// A change does not name one disk for each member.
+    /// A change does not list one distinct disk for each member.
     Disks,
     /// A change does not have valid addresses for each member.
     Addresses,
 }
 
-/// The shortest session lifetime. A shorter one would end between two keep-alives.
+/// The shortest session lifetime. With a shorter one, a session would expire between two keep-alives.
 pub const SESSION_TTL_MIN: Span = Span::millis(100);
 
 /// The default of [`ConfigurationDraft::history_bytes`].
@@ -212,8 +212,8 @@ impl Configuration {
         if let Some(pair) = draft.members.windows(2).find(|pair| pair[0] == pair[1]) {
             return Err(ConfigurationError::Twice(pair[0]));
         }
-        if let Some(large) = draft.members.iter().find(|node| node.0 >= NodeId::LIMIT) {
-            return Err(ConfigurationError::Id(*large));
+        if let Some(too_large) = draft.members.iter().find(|node| node.0 >= NodeId::LIMIT) {
+            return Err(ConfigurationError::Id(*too_large));
         }
         if !(1..=WINDOW_MAX).contains(&draft.window) {
             return Err(ConfigurationError::Window(draft.window));
@@ -314,7 +314,7 @@ impl Configuration {
         xxh3_64(&self.encode())
     }
 
-    /// The cluster's id: a hash of this first configuration and of every initial member's disk nonce, in the members'
+    /// The cluster's id: a hash of this initial configuration and of every initial member's disk nonce, in the members'
     /// order.
     pub fn cluster_id(&self, nonces: &[DiskNonce]) -> ClusterId {
         assert!(nonces.len() == self.members().len(), "one nonce per first member");
@@ -362,7 +362,7 @@ mod tests {
     use super::*;
     use alloc::vec;
 
-    fn check(change: impl FnOnce(&mut ConfigurationDraft), message: &str) {
+    fn assert_invalid(change: impl FnOnce(&mut ConfigurationDraft), message: &str) {
         let mut draft = ConfigurationDraft { members: vec![NodeId(2), NodeId(0), NodeId(1)], ..Default::default() };
         change(&mut draft);
         let error = Configuration::new(draft).unwrap_err().to_string();
@@ -371,16 +371,16 @@ mod tests {
 
     #[test]
     fn each_invalid_setting_has_its_own_error() {
-        check(|draft| draft.members[1] = NodeId(2), "n2 is listed twice");
-        check(|draft| draft.members[1] = NodeId(64), "0 to 63");
-        check(|draft| draft.members.clear(), "1 to 16 members");
-        check(|draft| draft.quorum = QuorumSpec::Fixed(4), "impossible");
-        check(|draft| draft.window = 0, "window 0");
-        check(|draft| draft.session_ttl = Span::ZERO, "session_ttl 0s");
+        assert_invalid(|draft| draft.members[1] = NodeId(2), "n2 is listed twice");
+        assert_invalid(|draft| draft.members[1] = NodeId(64), "0 to 63");
+        assert_invalid(|draft| draft.members.clear(), "1 to 16 members");
+        assert_invalid(|draft| draft.quorum = QuorumSpec::Fixed(4), "impossible");
+        assert_invalid(|draft| draft.window = 0, "window 0");
+        assert_invalid(|draft| draft.session_ttl = Span::ZERO, "session_ttl 0s");
         let lease = |text: &str| text.parse().ok();
-        check(|draft| draft.lease = lease("999us/0ppm"), "lease 999us/0ppm is not within 1ms to 3600s");
-        check(|draft| draft.lease = lease("1s/100001ppm"), "0 to 100000ppm");
-        check(|draft| draft.application.clear(), "1 to 64 bytes, not 0");
+        assert_invalid(|draft| draft.lease = lease("999us/0ppm"), "lease 999us/0ppm is not within 1ms to 3600s");
+        assert_invalid(|draft| draft.lease = lease("1s/100001ppm"), "0 to 100000ppm");
+        assert_invalid(|draft| draft.application.clear(), "1 to 64 bytes, not 0");
     }
 
     #[test]
@@ -391,12 +391,15 @@ mod tests {
             let error = i128::from(lease.clock_error_ppm);
             let million = 1_000_000;
             // The real time after which a clock with this error shows `span`.
-            let real = |span: Span, error: i128| i128::from(span.0) * million * million / (million + error);
+            let real_time = |span: Span, error: i128| i128::from(span.0) * million * million / (million + error);
             for (leader, member) in [(-error, error), (error, -error), (0, error), (-error, 0), (-error, -error)] {
-                assert!(real(lease.relied_on(), leader) <= real(lease.duration, member), "{text}: {leader} {member}");
+                assert!(
+                    real_time(lease.relied_on(), leader) <= real_time(lease.duration, member),
+                    "{text}: {leader} {member}"
+                );
             }
-            let more = Span(lease.relied_on().0 + 2);
-            assert!(real(more, -error) > real(lease.duration, error), "{text}: it could be relied on for longer");
+            let longer = Span(lease.relied_on().0 + 2);
+            assert!(real_time(longer, -error) > real_time(lease.duration, error), "{text}: relied_on is too short");
         }
         for text in ["300ms", "300ms/500", "300/5ppm", "/5ppm", "1s/-1ppm", "off"] {
             assert_eq!(text.parse::<Lease>(), Err(LeaseConfigError(text.to_string())));

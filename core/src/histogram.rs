@@ -2,7 +2,7 @@
 
 use crate::time::Span;
 
-/// Upper bounds of the buckets. Longer times are counted in one more bucket.
+/// Upper bounds of the buckets. Longer durations are counted in an overflow bucket.
 pub const BOUNDS: [Span; 15] = [
     Span::micros(100),
     Span::micros(250),
@@ -21,7 +21,7 @@ pub const BOUNDS: [Span; 15] = [
     Span::secs(5),
 ];
 
-/// The number of measured times in each bucket, and their sum.
+/// The number of measured durations in each bucket, and their sum.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Histogram {
     counts: [u64; BOUNDS.len() + 1],
@@ -30,11 +30,11 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Adds a measured time.
+    /// Adds a measured duration.
     #[inline]
-    pub fn record(&mut self, took: Span) {
-        self.counts[BOUNDS.partition_point(|bound| *bound < took)] += 1;
-        self.sum += u128::from(took.0);
+    pub fn record(&mut self, duration: Span) {
+        self.counts[BOUNDS.partition_point(|bound| *bound < duration)] += 1;
+        self.sum += u128::from(duration.0);
     }
 
     /// Each upper bound, with the count of its bucket. The counts are not cumulative.
@@ -46,13 +46,13 @@ impl Histogram {
         self.counts.iter().sum()
     }
 
-    /// The sum of all times in nanoseconds.
+    /// The sum of all durations in nanoseconds.
     pub fn sum_ns(&self) -> u128 {
         self.sum
     }
 }
 
-/// Latencies of client requests, from the arrival at the node to the answer. Refused requests are not counted.
+/// Latencies of client requests, from their arrival at the node to the answer. Refused requests are not counted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Latencies {
     pub writes: Histogram,
@@ -69,8 +69,8 @@ mod tests {
     #[test]
     fn duration_counts_in_the_first_bucket_that_fits() {
         let mut histogram = Histogram::default();
-        let lengths = [Span::ZERO, Span::micros(100), Span::nanos(100_001), Span::secs(9)];
-        lengths.into_iter().for_each(|took| histogram.record(took));
+        let durations = [Span::ZERO, Span::micros(100), Span::nanos(100_001), Span::secs(9)];
+        durations.into_iter().for_each(|duration| histogram.record(duration));
         let counts: alloc::vec::Vec<u64> = histogram.buckets().map(|(_, count)| count).collect();
         assert_eq!((counts[0], counts[1], counts[14]), (2, 1, 0));
         assert_eq!((histogram.count(), histogram.sum_ns()), (4, 9_000_200_001));

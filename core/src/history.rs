@@ -32,7 +32,7 @@ pub struct EpochConfiguration {
     /// The disk that votes for each member, in member order. Empty while the cluster's initial disks are still the
     /// voters.
     pub disks: Vec<DiskNonce>,
-    /// The addresses of each member, in member order. Empty until a change names them.
+    /// The addresses of each member, in member order. Empty until a change sets them.
     pub addresses: Vec<Addresses>,
 }
 
@@ -112,7 +112,7 @@ impl ConfigurationHistory {
         after.filter(|after| after.epoch > epoch).map(|after| after.first.minus(1))
     }
 
-    /// The content for a snapshot: each configuration with its first index.
+    /// The history as stored in a snapshot: each configuration with its first index.
     pub fn parts(&self) -> Vec<(Index, Change)> {
         let epochs = [Some(&self.current), self.next.as_ref()].into_iter().flatten();
         epochs.map(|epoch| (epoch.first, epoch.as_change())).collect()
@@ -158,7 +158,7 @@ mod tests {
     };
     use alloc::{string::ToString, vec};
 
-    /// A log of no-ops with changes of the window at some indexes.
+    /// A log of no-ops with window changes, each given as (index, epoch, window).
     fn history(changes: &[(u64, u32, u64)], length: u64) -> ConfigurationHistory {
         let draft = |window| ConfigurationDraft { window, ..Default::default() };
         let mut history = ConfigurationHistory::new(Configuration::new(draft(4)).unwrap());
@@ -189,7 +189,7 @@ mod tests {
         check(9, (1, 9, 2), None);
         check(10, (1, 9, 2), Some(Index(11)));
         check(11, (2, 12, 1), None);
-        assert_eq!(history(&changes, 12).end_of(Epoch(0)), Some(Index(11)), "it ended there at the latest");
+        assert_eq!(history(&changes, 12).end_of(Epoch(0)), Some(Index(11)), "an upper bound for the end of epoch 0");
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
             ConfigurationHistory::from_parts(&genesis, vec![(Index(1), change)])
         };
         assert!(parts(ConfigurationDraft::default()).is_some());
-        assert_eq!(parts(ConfigurationDraft { window: 9, ..Default::default() }), None, "of another cluster");
+        assert_eq!(parts(ConfigurationDraft { window: 9, ..Default::default() }), None, "foreign genesis");
     }
 
     #[test]

@@ -143,7 +143,7 @@ impl Epoch {
     }
 }
 
-/// A numbered view (a term, in Raft), ordered by epoch, then round, then node. Only the node it names may lead it, and
+/// A numbered view (a term, in Raft), ordered by epoch, then round, then node. Only its `node` may lead it, and
 /// only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View {
@@ -159,13 +159,13 @@ impl View {
     pub const ZERO: View = View { round: 0, node: NodeId(0) };
     /// Number of bits in `round` below the epoch.
     const ROUND_BITS: u32 = 44;
-    /// The last epoch that a view can name.
+    /// The highest epoch that a view can encode.
     pub const EPOCH_MAX: Epoch = Epoch((1 << (u64::BITS - Self::ROUND_BITS)) - 1);
     /// The highest round within an epoch that is accepted from a peer. No cluster reaches it, so a message with a
     /// higher one is damaged or forged.
     pub const ROUND_MAX: u64 = 1 << 42;
 
-    /// The view before any leader of an epoch. Every node that has entered the epoch has promised it.
+    /// An epoch's initial view, before any leader. Every node that has entered the epoch has promised it.
     pub fn first_of(epoch: Epoch) -> View {
         View { round: u64::from(epoch.0) << Self::ROUND_BITS, node: NodeId(0) }
     }
@@ -241,7 +241,7 @@ impl Incarnation {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DiskNonce(pub u128);
 
-/// The id of a cluster: a hash of the first configuration and of all initial members' disk nonces.
+/// The id of a cluster: a hash of the initial configuration and of all initial members' disk nonces.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
@@ -250,8 +250,8 @@ pub struct ClusterId(pub u128);
 pub struct ConnectionId(pub u64);
 
 impl ConnectionId {
-    /// The first number of a *local* connection. Its client is in the member's own process (the HTTP server, for
-    /// example), so it cannot be referred to another member. Socket connections are numbered from zero and never reach
+    /// The lowest id of a *local* connection, whose client is in the member's own process (the HTTP server, for
+    /// example) and cannot be referred to another member. Socket connections are numbered from zero and never reach
     /// this number.
     pub const FIRST_LOCAL: u64 = 1 << 63;
 
@@ -279,7 +279,7 @@ pub struct Sequence(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpId(pub u64);
 
-/// The number of a state of the service. It grows with every request that changes the state.
+/// The version number of the service's state. It grows with every request that changes the state.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 

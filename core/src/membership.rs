@@ -2,7 +2,7 @@
 //!
 //! Every change is a read-modify-write of the whole configuration: read the [`Roster`] of a member, apply an
 //! [`Edit`], and send the resulting [`Change`] with the number of the next epoch. So only one of two concurrent changes
-//! succeeds, and a repeated edit is a no-op. `ios member`, `ios cluster`, the member calls of etcd and the simulator
+//! succeeds, and a repeated edit is a no-op. `ios member`, `ios cluster`, etcd's membership API and the simulator
 //! all make their changes through this module.
 
 use crate::{
@@ -21,7 +21,7 @@ pub use crate::address::Addresses;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct InForce {
     pub epoch: Epoch,
-    /// The first index that it governs.
+    /// The first index that this configuration governs.
     pub first: Index,
     pub draft: ConfigurationDraft,
 }
@@ -48,7 +48,7 @@ pub struct Roster {
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,
-    /// The disks that are connected to the node and wait to be promoted, keyed by the id they joined with.
+    /// The disks that are connected to the node and wait to be promoted, keyed by the id with which they joined.
     pub learners: BTreeMap<NodeId, RosterDisk>,
     /// The cluster's bootstrap information; `genesis` is its first configuration. A new disk needs both to join.
     pub bootstrapped: Option<BootstrapInfo>,
@@ -100,7 +100,7 @@ impl Setting {
 pub struct Edit {
     /// The learners with these ids become members. Ids that are members already stay as they are.
     pub add: NodeSet,
-    /// The learners with these ids replace the members with the same ids as voters.
+    /// For each of these ids, the learner takes over the vote of the current member.
     pub replace: NodeSet,
     pub remove: NodeSet,
     /// New addresses of members. Addresses that are left out stay the same.
@@ -110,10 +110,10 @@ pub struct Edit {
     pub level: u32,
 }
 
-/// The reason why an edit does not fit a cluster.
+/// The reason why an edit cannot be applied to a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EditError {
-    /// The cluster waits for its initial members.
+    /// The cluster is still waiting for its initial members.
     NotBootstrapped,
     /// The edit moves or replaces a member that does not exist.
     NoMember(NodeId),
@@ -159,8 +159,8 @@ impl core::error::Error for EditError {}
 pub enum ChangeProgress {
     /// The change might still take effect.
     Pending,
-    /// The change is in force. If it names the disks, the first entry of its epoch is committed too, so that the disks
-    /// of removed members may be destroyed.
+    /// The change is in force. If it lists the voting disks, the first entry of its epoch is committed too, so that the
+    /// disks of removed members may be destroyed.
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
@@ -183,7 +183,7 @@ impl Roster {
             return Ok(None);
         }
         // Addresses in the log override those in the members' configuration files. So a change lists addresses only if
-        // the edit alters them or the members.
+        // the edit alters the addresses or the set of members.
         if (&change.draft.members, &change.addresses) == (&before.draft.members, &before.addresses) {
             change.addresses.clear();
             if change.disks == before.disks {
@@ -250,13 +250,14 @@ impl Roster {
         }
         // Addresses for etcd clients are not compared: they might be local addresses, which are the same on every
         // machine.
-        let own =
+        let addresses_of =
             |disk: &RosterDisk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
-        let is_new = |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
+        let has_new_addresses =
+            |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
         let mut owners = BTreeMap::new();
-        for (id, address) in voters.iter().flat_map(|(id, disk)| own(disk).map(|address| (*id, address))) {
+        for (id, address) in voters.iter().flat_map(|(id, disk)| addresses_of(disk).map(|address| (*id, address))) {
             let other = owners.insert(address.clone(), id).filter(|other| *other != id);
-            if let Some(other) = other.filter(|other| is_new(other) || is_new(&id)) {
+            if let Some(other) = other.filter(|other| has_new_addresses(other) || has_new_addresses(&id)) {
                 return Err(EditError::SameAddress(other, id, address));
             }
         }
@@ -302,12 +303,12 @@ mod tests {
     #[test]
     fn a_change_names_disks_and_addresses_only_if_they_differ() {
         let parts = |change: Change| (change.disks.len(), change.addresses.len(), change.level);
-        let named = |edit| roster("majority").edited(&edit).unwrap().map(parts);
-        assert_eq!(named(setting(Setting::Window(7))), Some((0, 0, 1)));
-        assert_eq!(named(Edit { replace: only(1), ..Edit::default() }), Some((3, 0, 1)));
-        assert_eq!(named(Edit { replace: only(2), ..Edit::default() }), Some((3, 3, 1)), "it has another address");
-        assert_eq!(named(Edit { level: 2, ..Edit::default() }), Some((0, 0, 2)));
-        assert_eq!(named(Edit { add: only(0), remove: only(9), level: 1, ..Edit::default() }), None, "done already");
+        let parts_of = |edit| roster("majority").edited(&edit).unwrap().map(parts);
+        assert_eq!(parts_of(setting(Setting::Window(7))), Some((0, 0, 1)));
+        assert_eq!(parts_of(Edit { replace: only(1), ..Edit::default() }), Some((3, 0, 1)));
+        assert_eq!(parts_of(Edit { replace: only(2), ..Edit::default() }), Some((3, 3, 1)), "n2 has a new address");
+        assert_eq!(parts_of(Edit { level: 2, ..Edit::default() }), Some((0, 0, 2)));
+        assert_eq!(parts_of(Edit { add: only(0), remove: only(9), level: 1, ..Edit::default() }), None, "a no-op");
     }
 
     #[test]

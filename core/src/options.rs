@@ -18,9 +18,9 @@ pub use crate::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeConfig {
     pub node: NodeId,
-    /// The first configuration of the cluster. It must be the same at every member.
+    /// The initial configuration of the cluster. It must be the same on every member.
     pub configuration: Configuration,
-    /// Settings of this node alone.
+    /// Settings that apply to this node only.
     pub options: Options,
 }
 
@@ -44,9 +44,9 @@ pub struct Options {
     pub explicit_commit: bool,
     /// Whether a batch is sent to a quorum of members only, and to the others if the quorum does not answer in time.
     pub thrifty: Thrifty,
-    /// Which members run phase 2 for this node while it leads.
+    /// Which members run phase 2 on behalf of this node while it is the leader.
     pub delegate: Delegate,
-    /// What this node does with commands and leader reads while it follows a leader. Requests of clients inside its own
+    /// What this node does with commands and leader reads while it follows a leader. Requests from clients in its own
     /// process, such as HTTP requests, are always forwarded.
     pub participant: Participant,
     /// Whether this node serves quorum reads, which involve no leader.
@@ -56,9 +56,9 @@ pub struct Options {
     /// Requests that take at least this long are reported, with the time spent in each phase. Zero turns the reports
     /// off.
     pub slow_request: Span,
-    /// Maximum number of reads that wait to be confirmed or for the log to be applied. The limit applies to leader
-    /// reads and quorum reads separately. It also limits the total number of reads, of both kinds, that are past that
-    /// stage and wait for their answer.
+    /// Maximum number of reads that are waiting for confirmation, or for the log to be applied. Leader reads and quorum
+    /// reads are counted separately. The same limit applies to reads that are ready to be answered, with both kinds
+    /// counted together.
     pub reads_max: usize,
     /// A snapshot is taken after this many batches. With zero, only `snapshot_growth` and `length` cause snapshots.
     pub snapshot_interval: u64,
@@ -68,8 +68,8 @@ pub struct Options {
     /// follows a compaction that discards at least this many bytes of history, if that is also at least half the size
     /// of the remaining state. Zero turns both rules off.
     pub snapshot_growth: u64,
-    /// Maximum number of batches in the log. At half of that a snapshot is taken regardless of the interval. At the
-    /// limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all
+    /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
+    /// the limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all
     /// batches written during the transfer of a snapshot to a peer. Otherwise a newer snapshot replaces the one being
     /// sent, and the transfer starts again.
     pub length: u64,
@@ -83,7 +83,7 @@ pub struct Options {
     pub level: u32,
     /// The layout of the journal's files.
     pub journal: JournalOptions,
-    /// The addresses of the members, this one included. Once a change of the configuration names addresses, those take
+    /// The addresses of the members, this one included. Once a configuration change specifies addresses, those take
     /// precedence. The node itself only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
     /// How this node was started, if the driver provides it. Other members receive this information, and show it to
@@ -91,7 +91,7 @@ pub struct Options {
     pub launch: Option<Box<Launch>>,
 }
 
-/// How many members receive a batch at first.
+/// Which members a batch is sent to initially: all, or only a quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Thrifty {
     /// Every batch is sent to all members.
@@ -110,20 +110,20 @@ pub enum Delegate {
     /// No delegates: the leader sends every batch to all members itself.
     #[default]
     None,
-    /// This many other members, in rotation.
+    /// This many other members take turns as the delegate.
     Rotate(u8),
-    /// The follower that forwarded the requests. The leader runs phase 2 itself for requests of its own clients.
+    /// The follower that forwarded the requests. The leader runs phase 2 itself for requests from its own clients.
     Forwarder,
 }
 
-/// What a follower does with commands and leader reads of its clients.
+/// What a follower does with commands and leader reads from its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Participant {
     /// The follower refers the client to the leader.
     #[default]
     Redirect,
     /// The follower forwards a command to the leader, and replies once it has executed the command. For a read, it asks
-    /// the leader for a read index, and replies when it has executed the log up to there.
+    /// the leader for a read index, and replies once it has executed the log up to that index.
     Forward,
 }
 
@@ -248,7 +248,7 @@ impl Options {
         self.thrifty != Thrifty::Off || self.delegate != Delegate::None
     }
 
-    /// Whether a request that took this long is reported.
+    /// Whether a request that took this long is reported as slow.
     #[inline]
     pub fn is_slow(&self, took: Span) -> bool {
         took >= self.slow_request && self.slow_request > Span::ZERO
@@ -307,8 +307,8 @@ impl Options {
     /// between two heartbeats. A configuration change can introduce a lease that is too short for the `heartbeat` of
     /// some members.
     pub fn heartbeat_for(&self, configuration: &Configuration) -> Span {
-        let too_short = configuration.lease().map(|lease| lease.relied_on()).filter(|lease| *lease <= self.heartbeat);
-        too_short.map_or(self.heartbeat, |lease| Span(lease.0 / 2))
+        let short_lease = configuration.lease().map(|lease| lease.relied_on()).filter(|lease| *lease <= self.heartbeat);
+        short_lease.map_or(self.heartbeat, |lease| Span(lease.0 / 2))
     }
 
     /// Checks the values against the cluster-wide configuration.

@@ -1,7 +1,7 @@
 //! A cluster in memory, for examples, tests and benchmarks: nodes, their disks, a network and a virtual clock.
 //!
 //! It is a driver like any other, and uses only the public interface of [`Node`]. Nothing happens unless a method is
-//! called, and nothing is random. [`RamCluster::request`] and [`RamCluster::run_for`] deliver all messages at once; the
+//! called, and nothing is random. [`RamCluster::request`] and [`RamCluster::run_for`] deliver messages instantly; the
 //! other methods and the public fields let a test control individual messages, disk operations and timers. The
 //! simulator has its own driver, with latencies and faults.
 //!
@@ -25,7 +25,7 @@ use alloc::{
 };
 use bytes::Bytes;
 
-/// More steps than this at one instant count as an endless loop.
+/// Exceeding this number of steps without the clock advancing counts as an endless loop.
 const STEPS_MAX: usize = 20_000;
 
 /// Nodes with the service `S` on disks of type `D`. The observer `O` sees their outputs.
@@ -43,7 +43,7 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     pub cuts: BTreeSet<(NodeId, NodeId)>,
     /// Whether `Hello` waits in the network like other messages. If not, it is delivered immediately.
     pub queues_hellos: bool,
-    /// Whether [`RamCluster::step`] skips the end of the loop iteration, so that more input can follow in it.
+    /// Whether [`RamCluster::step`] skips the end of the loop iteration, so that further inputs can join it.
     pub holds_turn: bool,
     /// The latest response of any node to a client.
     pub last_response: Option<ClientResponse>,
@@ -58,7 +58,7 @@ pub struct RamMember<S, D> {
     /// `None` while the node is down.
     pub node: Option<Node<S>>,
     pub disk: D,
-    /// Disk operations that are not performed yet.
+    /// Disk operations that have not been performed yet.
     pub pending: VecDeque<(OpId, DiskAction)>,
     /// Whether pending operations wait for [`RamCluster::perform_disk`].
     pub is_disk_paused: bool,
@@ -171,7 +171,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         }
     }
 
-    /// Sends a request, and runs the cluster until there is a response, for ten election timeouts at most.
+    /// Sends a request, and runs the cluster until a response arrives or ten election timeouts have passed.
     pub fn request(&mut self, id: NodeId, request: ClientRequest) -> Option<ClientResponse> {
         let until = self.now + self.options.election_timeout.times(10);
         self.last_response = None;
@@ -185,7 +185,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
 
     // ---- Processes.
 
-    /// Replaces the disk of a stopped node by an empty one, and performs `actions` on it. The id may be new to the
+    /// Replaces the disk of a stopped node with an empty one, and performs `actions` on it. The id may be new to the
     /// cluster.
     pub fn replace_disk(&mut self, id: NodeId, actions: impl IntoIterator<Item = DiskAction>) {
         self.members.resize_with(self.members.len().max(usize::from(id.0) + 1), RamMember::default);
@@ -194,12 +194,12 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         actions.into_iter().for_each(|action| drop(member.disk.perform(&action)));
     }
 
-    /// Starts all nodes. Panics if one does not open.
+    /// Starts all nodes. Panics if one fails to open.
     pub fn start_all(&mut self) {
         self.ids().iter().for_each(|id| self.start(id).expect("the node opens"));
     }
 
-    /// Starts a node on the content of its disk, and brings its links up.
+    /// Starts a node from the content of its disk, and brings its links up.
     pub fn start(&mut self, id: NodeId) -> Result<(), OpenError> {
         let config = NodeConfig { node: id, configuration: self.configuration.clone(), options: self.options.clone() };
         let (service, now) = (self.service.blank(), self.now);
@@ -232,15 +232,15 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         self.now = self.now + self.options.election_timeout.times(2);
         (0..100).any(|_| {
             self.settle();
-            let leads = self.node(id).is_some_and(|node| node.status().role == Role::Leader);
-            if !leads {
+            let is_leader = self.node(id).is_some_and(|node| node.status().role == Role::Leader);
+            if !is_leader {
                 self.wake(id);
             }
-            leads
+            is_leader
         })
     }
 
-    /// Lets time pass. Timers fire, and messages arrive at once.
+    /// Lets time pass. Timers fire, and messages arrive instantly.
     pub fn run_for(&mut self, span: Span) {
         self.run_while(self.now + span, self.ids(), |cluster| {
             cluster.settle();
@@ -290,7 +290,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         self.step(to, Input::Peer { from, message });
     }
 
-    // ---- Single steps. A node that is down ignores them.
+    // ---- Single steps. They have no effect on a node that is down.
 
     /// Feeds one input, and ends the loop iteration unless `holds_turn` is set.
     pub fn step(&mut self, id: NodeId, input: Input) {

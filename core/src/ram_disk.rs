@@ -1,4 +1,4 @@
-//! A disk in memory that performs every operation at once, for examples, benchmarks, and the tests of embedding
+//! A disk in memory that performs every operation instantly, for examples, benchmarks, and the tests of embedding
 //! programs. It injects no faults; the simulator has its own disk.
 
 use crate::interface::{DiskAction, DiskError, DiskResult, FileId, ReadDisk};
@@ -15,7 +15,7 @@ impl InstantDisk for RamDisk {
     }
 }
 
-/// The content of each file.
+/// An in-memory disk that stores the content of each file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RamDisk {
     files: BTreeMap<FileId, Vec<u8>>,

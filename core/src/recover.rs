@@ -1,6 +1,6 @@
 //! Rebuilds the state of a cluster that has lost its quorum permanently, from the surviving disks.
 //!
-//! The members of these disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
+//! The members that own the disks are stopped, and the disks are sealed ([`journal::seal`](crate::journal::seal)). Then
 //! each disk is read as if its member were starting, and each index is decided by the rules that a candidate uses in
 //! phase 1 ([`choice`](crate::replica::choice)). The result is a state like that of a backup. That state bootstraps a
 //! new cluster ([`backup`](crate::backup)).
@@ -11,11 +11,11 @@
 //! that was ever chosen is found, and the rest of the old cluster chooses nothing more, even if it still runs.
 //!
 //! That holds for each epoch in turn. The next epoch begins only when all entries of the current epoch are chosen, and
-//! recovery then finds those entries too. From there on, the quorums of the next configuration count. A disk that has
+//! recovery then finds those entries too. From there on, the quorums of the next configuration apply. A disk that has
 //! not entered that epoch has accepted nothing in it, and never will. For each member, only the disk that votes in the
 //! epoch counts.
 //!
-//! This is also why the seal comes first. A disk that is read before it is sealed could accept a batch in between, and
+//! This is also why sealing comes first. A disk that is read before it is sealed could accept a batch in between, and
 //! that batch would be missing. So [`Recovery::finish`] returns no state if one of the disks was not sealed when it was
 //! read.
 //!
@@ -72,7 +72,7 @@ impl<S: Service> SurvivingDisk<S> {
         Ok(Self { identity, is_sealed: disk.is_sealed(), written: disk.written(), answer, state })
     }
 
-    /// Everything up to here is committed, according to this disk.
+    /// The index up to which all entries are committed, according to this disk.
     pub fn commit_index(&self) -> Index {
         self.answer.commit_index
     }
@@ -103,7 +103,7 @@ pub enum RecoveryError {
     Twice(NodeId),
     /// This disk was not sealed when it was read.
     NotSealed(NodeId),
-    /// No disk has an undamaged snapshot, or a log that starts at the first index.
+    /// No disk has either an undamaged snapshot or a log that starts at the first index.
     NoState,
 }
 
@@ -135,7 +135,7 @@ impl core::error::Error for RecoveryError {}
 /// Decides and executes the log of a cluster from the surviving disks.
 #[derive(Clone, Debug)]
 pub struct Recovery<S> {
-    /// The cluster, and the disks that voted in its first epoch, in the order of their members.
+    /// The cluster's id, and the disks that voted in its first epoch, ordered by member.
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     disks: BTreeMap<DiskNonce, Answer>,
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
@@ -147,7 +147,7 @@ pub struct Recovery<S> {
     state: Option<(Machine<S>, ConfigurationHistory)>,
     /// One past the last index on any disk.
     end: Index,
-    /// Everything up to here was chosen before the last disk was sealed.
+    /// Every entry up to this index was chosen before the last disk was sealed.
     known: Index,
 }
 
@@ -168,7 +168,7 @@ impl<S: Service> Default for Recovery<S> {
 }
 
 impl<S: Service> Recovery<S> {
-    /// Adds a disk. All of them must be added before anything is executed.
+    /// Adds a disk. All disks must be added before anything is executed.
     pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
         let (node, nonce) = (disk.identity.node, disk.identity.nonce);
         let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;
@@ -222,7 +222,7 @@ impl<S: Service> Recovery<S> {
         Some((index, batch.digest()))
     }
 
-    /// Selects the answers that count in the epoch of the next index.
+    /// Selects the answers of the disks that vote in the epoch of the next index.
     fn select_voters(&mut self) {
         let (Some((machine, history)), Some((_, initial_disks))) = (&self.state, &self.bootstrapped) else { return };
         let EpochConfiguration { epoch, configuration, disks, .. } = history.ahead(machine.applied());
@@ -252,7 +252,7 @@ impl<S: Service> Recovery<S> {
         self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(here))
     }
 
-    /// From now on the missing disks of these members count as disks that hold nothing.
+    /// Declares the missing disks of these members lost: from now on they count as empty disks.
     pub fn give_up(&mut self, members: NodeSet) {
         self.given_up = self.given_up.union(members);
         self.epoch = None;

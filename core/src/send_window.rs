@@ -1,4 +1,4 @@
-//! Flow control in bytes: a send window that follows the measured rate of a bottleneck.
+//! Flow control in bytes: a send window that adapts to the measured rate of a bottleneck.
 //!
 //! The sender reports each transmission (a *flight*) and its acknowledgement. From the delay between the two, the send
 //! window estimates how many bytes in flight keep the bottleneck busy and its queue short, as BBR does for TCP. It does
@@ -24,21 +24,21 @@
 use crate::time::{Span, Time};
 use alloc::collections::VecDeque;
 
-/// The smallest send window in bytes. Every send window has this much in addition to its share of the rate, so that
+/// The smallest send window in bytes. It is also added to the size that is derived from the rate, so that
 /// senders with a common bottleneck converge to equal shares.
 pub const WINDOW_MIN: u64 = 4 << 10;
 /// The send window before the first sample, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
 /// The length of a period, in election timeouts.
-const PERIOD: u64 = 4;
-/// The permitted delay of a shared round trip, in target delays.
-const SHARED_DELAY: u64 = 4;
+const PERIOD_TIMEOUTS: u64 = 4;
+/// The permitted delay of a shared round trip, as a multiple of the target delay.
+const SHARED_DELAY_FACTOR: u64 = 4;
 const SECOND: u64 = Span::secs(1).0;
 
 /// The bytes in flight through one bottleneck, and their limit.
 #[derive(Clone, Debug)]
 pub(crate) struct SendWindow {
-    /// The queueing delay to aim at.
+    /// The target queueing delay.
     target: Span,
     period: Span,
     /// The largest send window in bytes.
@@ -69,7 +69,7 @@ impl SendWindow {
     pub fn new(target: Span, election_timeout: Span, limit_max: u64) -> Self {
         Self {
             target,
-            period: election_timeout.times(PERIOD),
+            period: election_timeout.times(PERIOD_TIMEOUTS),
             limit_max,
             limit: INITIAL_WINDOW,
             rate: 0,
@@ -163,18 +163,18 @@ impl SendWindow {
     fn permitted_delay(&self) -> Span {
         let base = self.base.map_or(Span::ZERO, |(base, _)| base);
         if self.is_shared {
-            return self.target.times(SHARED_DELAY).max(base + self.target);
+            return self.target.times(SHARED_DELAY_FACTOR).max(base + self.target);
         }
         base + base.min(self.target.times(2)) + self.target
     }
 }
 
-/// `value * times / per`, saturating.
+/// Computes `value * numerator / denominator`, saturating at `u64::MAX`.
 #[inline]
-fn scale(value: u64, times: u64, per: u64) -> u64 {
-    match value.checked_mul(times) {
-        Some(product) => product / per,
-        None => u64::try_from(u128::from(value) * u128::from(times) / u128::from(per)).unwrap_or(u64::MAX),
+fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
+    match value.checked_mul(numerator) {
+        Some(product) => product / denominator,
+        None => u64::try_from(u128::from(value) * u128::from(numerator) / u128::from(denominator)).unwrap_or(u64::MAX),
     }
 }
 
@@ -188,7 +188,7 @@ mod tests {
     struct Path {
         window: SendWindow,
         now: Time,
-        /// When the bottleneck has moved everything that was sent.
+        /// When the bottleneck will have transmitted everything sent so far.
         free: Time,
         /// When each flight was sent, and when it is acknowledged.
         flights: VecDeque<(Time, Time)>,

@@ -11,12 +11,12 @@ const COMPARED_MAX: usize = 64;
 /// The known name that is most similar to `word`, if at most one in three letters is wrong. Case is ignored.
 pub fn closest_name<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let limit = (word.chars().count() / 3).max(1);
-    let distances = known.into_iter().map(|name| (distance(word, name), name));
+    let distances = known.into_iter().map(|name| (edit_distance(word, name), name));
     distances.filter(|(distance, _)| *distance <= limit).min().map(|(_, name)| name)
 }
 
 /// The number of edits between two words: insert, delete or change a letter, or swap two neighbours.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let [a, b] = [a, b].map(|word| word.chars().flat_map(char::to_lowercase).take(COMPARED_MAX).collect::<Vec<_>>());
     let mut rows = vec![vec![0; b.len() + 1]; a.len() + 1];
     for i in 0..=a.len() {

@@ -15,16 +15,16 @@ use crate::{
 };
 use core::fmt::{Debug, Display, Formatter, Result};
 
-/// Prints `name` if `set` is true.
-fn flag(f: &mut Formatter<'_>, name: &str, set: bool) -> Result {
-    if set { write!(f, " {name}") } else { Ok(()) }
+/// Prints `name` if `is_set` is true.
+fn flag(f: &mut Formatter<'_>, name: &str, is_set: bool) -> Result {
+    if is_set { write!(f, " {name}") } else { Ok(()) }
 }
 
 fn option(f: &mut Formatter<'_>, key: &str, value: Option<impl Display>) -> Result {
     value.map_or(Ok(()), |value| write!(f, " {key}={value}"))
 }
 
-macro_rules! by_name {
+macro_rules! display_as_debug {
     ($($type:ty),*) => {$(
         impl Display for $type {
             fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -34,7 +34,7 @@ macro_rules! by_name {
     )*};
 }
 
-by_name!(Ignored, StepDown, Learned);
+display_as_debug!(Ignored, StepDown, Learned);
 
 impl Display for Note {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -135,13 +135,13 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint } => {
                 write!(f, "HeartbeatAck {view} round={round}")?;
                 option(f, "incomplete_until", *incomplete_until)?;
-                checkpoint.iter().try_for_each(|at| write!(f, " state={:016x} at={}", at.1, at.0))
+                checkpoint.iter().try_for_each(|state| write!(f, " state={:016x} at={}", state.1, state.0))
             }
             PeerMessage::Fetch { nonce, from, to } => write!(f, "Fetch {from}..={to} {}", Nonce(nonce)),
             PeerMessage::Entries { nonce: (incarnation, counter), leading, entries } => {
                 write!(f, "Entries nonce={incarnation}/{counter}")?;
-                leading.iter().try_for_each(|at| write!(f, " leading={} commit={}", at.0, at.1))?;
-                indexed(f, entries)
+                leading.iter().try_for_each(|leader| write!(f, " leading={} commit={}", leader.0, leader.1))?;
+                indexed_list(f, entries)
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 write!(f, "Delegate {view} {index} {batch} commit={commit_index}")
@@ -180,8 +180,8 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Standing(standing) => Display::fmt(standing, f),
             PeerMessage::AcceptDigest(accept) => Display::fmt(accept, f),
             PeerMessage::Missing { view, index, attempt } => write!(f, "Missing {view} {index} attempt={attempt}"),
-            PeerMessage::BatchesAsk { view, wanted } => write!(f, "BatchesAsk {view}").and(indexed(f, wanted)),
-            PeerMessage::Batches { batches } => f.write_str("Batches").and(indexed(f, batches)),
+            PeerMessage::BatchesAsk { view, wanted } => write!(f, "BatchesAsk {view}").and(indexed_list(f, wanted)),
+            PeerMessage::Batches { batches } => f.write_str("Batches").and(indexed_list(f, batches)),
             PeerMessage::Probe(probe) => write!(f, "Probe sent={} chosen={}", probe.sent, probe.chosen),
             PeerMessage::ProbeAck(probe) => write!(f, "ProbeAck sent={} chosen={}", probe.sent, probe.chosen),
         }
@@ -240,7 +240,7 @@ impl<P: Display> Display for Indexed<'_, P> {
     }
 }
 
-fn indexed(f: &mut Formatter<'_>, items: &[(Index, impl Display)]) -> Result {
+fn indexed_list(f: &mut Formatter<'_>, items: &[(Index, impl Display)]) -> Result {
     list(f, items.iter().map(|(index, item)| Indexed(*index, item)))
 }
 

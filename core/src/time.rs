@@ -1,4 +1,4 @@
-//! Time as a number from the driver: integer nanoseconds with saturating arithmetic. A value prints in the largest unit
+//! Time, as supplied by the driver: integer nanoseconds with saturating arithmetic. A value prints in the largest unit
 //! that needs no fraction.
 
 use core::{
@@ -64,11 +64,11 @@ impl Span {
         Span(secs * 1_000_000_000)
     }
 
-    /// `by` times this span, saturating.
+    /// This span multiplied by `factor`, saturating.
     #[must_use]
     #[inline]
-    pub const fn times(self, by: u64) -> Span {
-        Span(self.0.saturating_mul(by))
+    pub const fn times(self, factor: u64) -> Span {
+        Span(self.0.saturating_mul(factor))
     }
 }
 

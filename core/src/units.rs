@@ -1,4 +1,4 @@
-//! Durations and sizes in human-readable form: in options, variables, `ios.toml` and text commands.
+//! Durations and sizes in human-readable form: in options, environment variables, `ios.toml` and text commands.
 //!
 //! The parser is in the core because the store's text commands need it too. It uses no library because the core has no
 //! floats. Scenario files do not use it. They keep the stricter text form of [`Span`], which has one spelling for each
@@ -89,14 +89,14 @@ pub fn duration_or_seconds(text: &str) -> Result<Span, UnitError> {
 /// Parses a number of bytes, such as `4096`, `16MB` (powers of 1000) or `1.5 GiB` (powers of 1024).
 pub fn size(text: &str) -> Result<u64, UnitError> {
     let (number, name) = Decimal::take(text.trim()).ok_or(UnitError::NotSize)?;
-    let is_named = |(names, _): &&Unit| names.iter().any(|known| known.eq_ignore_ascii_case(name));
-    match SIZE_UNITS.iter().find(is_named) {
+    let matches_name = |(names, _): &&Unit| names.iter().any(|known| known.eq_ignore_ascii_case(name));
+    match SIZE_UNITS.iter().find(matches_name) {
         Some((_, unit)) if *unit > 1 || number.fraction.is_empty() => number.times(*unit).ok_or(UnitError::TooLarge),
         _ => Err(UnitError::NotSize),
     }
 }
 
-/// The digits of a number before and after its point.
+/// The digits of a number before and after its decimal point.
 struct Decimal<'t> {
     whole: &'t str,
     fraction: &'t str,
@@ -114,8 +114,8 @@ impl<'t> Decimal<'t> {
         (is_valid && fraction.len() <= Self::FRACTION_MAX).then_some((Self { whole, fraction }, rest.trim_start()))
     }
 
-    /// The product, or `None` if it overflows. It is rounded up, so that a tiny value does not become zero, which turns
-    /// some settings off.
+    /// This number multiplied by `unit`, or `None` on overflow. The result is rounded up, so that a tiny value does not
+    /// become zero, which turns some settings off.
     fn times(&self, unit: u64) -> Option<u64> {
         let numerator: u128 = if self.fraction.is_empty() { 0 } else { self.fraction.parse().ok()? };
         let part = (numerator * u128::from(unit)).div_ceil(10_u128.pow(self.fraction.len() as u32));
@@ -123,8 +123,8 @@ impl<'t> Decimal<'t> {
     }
 }
 
-fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {
-    text.split_at(text.find(|c| !belongs(c)).unwrap_or(text.len()))
+fn split_while(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    text.split_at(text.find(|c| !predicate(c)).unwrap_or(text.len()))
 }
 
 #[cfg(test)]

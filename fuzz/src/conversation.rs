@@ -78,7 +78,7 @@ fn take_frame<M: Framed>(rest: &mut &[u8]) -> Option<M> {
 struct Fixture {
     cluster: Cluster,
     session: SessionId,
-    /// Two copies of the cluster, one with only the leader and one with only the follower. Each input clones one of
+    /// Two copies of the cluster, one with only the leader and one with only the follower. Each fuzz run clones one of
     /// them.
     isolated: [Cluster; 2],
 }
@@ -110,22 +110,24 @@ fn write(cluster: &mut Cluster, session: SessionId, sequence: u64, key: &[u8]) {
     cluster.step(LEADER, Input::Client { connection: CLIENT, request: ClientRequest::new(0, write) });
 }
 
-/// Samples: a client's requests, and the messages that the leader and a follower receive in four situations. These are
-/// a client's writes, an election, the return of a member that has missed a few entries, and the return of a member
-/// that has missed more than any log still holds.
+/// Sample inputs: a client's requests, and the messages that the leader and a follower receive in four situations:
+/// - a client writes;
+/// - an election takes place;
+/// - a member returns after missing a few entries;
+/// - a member returns after missing entries that no log holds any more.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let session = fixture().session;
-    let writing = recorded(|cluster| {
+    let writing = record_inputs(|cluster| {
         write(cluster, session, 3, b"C");
         write(cluster, session, 4, b"A");
         cluster.settle();
     });
-    let electing = recorded(|cluster| {
+    let electing = record_inputs(|cluster| {
         cluster.stop(LEADER);
         assert!(cluster.elect(FOLLOWER));
     });
-    let [returning, missing] = [3..5, 3..20].map(|sequences| {
-        recorded(|cluster| {
+    let [short_absence, long_absence] = [3..5, 3..20].map(|sequences| {
+        record_inputs(|cluster| {
             cluster.cuts.insert((LEADER, FOLLOWER));
             for sequence in sequences {
                 write(cluster, session, sequence, b"D");
@@ -141,8 +143,8 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     for (names, [leader, follower]) in [
         (["writing_leader", "writing_follower"], writing),
         (["electing_leader", "electing_follower"], electing),
-        (["returning_leader", "returning_follower"], returning),
-        (["missing_leader", "missing_follower"], missing),
+        (["returning_leader", "returning_follower"], short_absence),
+        (["missing_leader", "missing_follower"], long_absence),
     ] {
         samples.extend([(names[0], leader), (names[1], follower)]);
     }
@@ -197,7 +199,7 @@ const SAMPLE_MESSAGES_MAX: usize = 24;
 
 /// Records the messages that the leader and the follower receive while `run` runs, and returns one fuzz input for each
 /// of the two.
-fn recorded(run: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
+fn record_inputs(run: impl FnOnce(&mut Cluster)) -> [Vec<u8>; 2] {
     let mut cluster = fixture().cluster.clone();
     run(&mut cluster);
     [0, 1].map(|role| {
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_samples_hold_most_kinds_of_messages() {
+    fn samples_cover_most_message_kinds() {
         let decode = |frame: Vec<u8>| decode_frame::<PeerMessage>(&Bytes::from(frame)).ok();
         let mut kinds: Vec<String> = frames()
             .into_iter()
@@ -260,15 +262,15 @@ mod tests {
     fn with_number(frame: &[u8], offset: usize, number: u64) -> Option<Vec<u8>> {
         let header_len = u32::from_le_bytes(frame[4..8].try_into().expect("four bytes")) as usize;
         let (header, payload) = frame[HEAD_LEN..].split_at(header_len);
-        let old = 1 + header[offset..].iter().position(|byte| *byte < 0x80)?;
+        let old_len = 1 + header[offset..].iter().position(|byte| *byte < 0x80)?;
         let mut encoded = Vec::new();
-        let mut left = number;
-        while left >= 0x80 {
-            encoded.push(left as u8 | 0x80);
-            left >>= 7;
+        let mut remaining = number;
+        while remaining >= 0x80 {
+            encoded.push(remaining as u8 | 0x80);
+            remaining >>= 7;
         }
-        encoded.push(left as u8);
-        let header = [&header[..offset], &encoded, &header[offset + old..]].concat();
+        encoded.push(remaining as u8);
+        let header = [&header[..offset], &encoded, &header[offset + old_len..]].concat();
         let mut head = frame[..HEAD_LEN].to_vec();
         head[4..8].copy_from_slice(&(header.len() as u32).to_le_bytes());
         Some([&head, header.as_slice(), payload].concat())
@@ -292,6 +294,6 @@ mod tests {
                 assert!(result.is_ok(), "{edge} at {offset} of {frame:02x?}: {hex}");
             }
         }
-        assert!(decoded > 1000, "only {decoded} changed messages decode");
+        assert!(decoded > 1000, "only {decoded} mutated messages decode");
     }
 }

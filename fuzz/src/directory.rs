@@ -4,8 +4,8 @@
 //!
 //! ```text
 //! 00  file u8  size u32                 creates or replaces a file of zeros: 0 identity, n segment n
-//! 01  offset u32  length u16  bytes     writes bytes to the latest file
-//! 02  offset u32  length u32            makes a range of the latest file unreadable
+//! 01  offset u32  length u16  bytes     writes bytes to the most recently created file
+//! 02  offset u32  length u32            makes a range of that file unreadable
 //! ```
 //! All integers are little-endian. Values out of range are clamped; an unknown step ends the list.
 
@@ -17,7 +17,7 @@ const SIZE_MAX: usize = 128 << 10;
 /// Maximum number of files in an input, to bound the cost of processing it.
 const FILES_MAX: usize = 8;
 /// The number of consecutive zeros that makes the encoder start a new run of bytes.
-const GAP: usize = 8;
+const ZERO_GAP_MIN: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Directory {
@@ -35,37 +35,37 @@ impl Directory {
     pub fn decode(input: &[u8]) -> Self {
         let mut directory = Directory::default();
         let mut steps = Steps { rest: input };
-        let mut last = None;
+        let mut current_file = None;
         while let Some(step) = steps.take(1) {
-            if directory.step(step[0], &mut steps, &mut last).is_none() {
+            if directory.step(step[0], &mut steps, &mut current_file).is_none() {
                 break;
             }
         }
         directory
     }
 
-    fn step(&mut self, step: u8, steps: &mut Steps<'_>, last: &mut Option<FileId>) -> Option<()> {
+    fn step(&mut self, step: u8, steps: &mut Steps<'_>, current_file: &mut Option<FileId>) -> Option<()> {
         if step == 0 {
             let id = file_id(steps.take(1)?[0]);
-            let size = steps.number()?.min(SIZE_MAX);
+            let size = steps.take_u32()?.min(SIZE_MAX);
             if self.files.len() == FILES_MAX && !self.files.contains_key(&id) {
                 return None;
             }
             self.files.insert(id, File { bytes: vec![0; size], unreadable: Vec::new() });
-            *last = Some(id);
+            *current_file = Some(id);
             return Some(());
         }
-        let file = self.files.get_mut(&(*last)?)?;
-        let start = steps.number()?.min(file.bytes.len());
+        let file = self.files.get_mut(&(*current_file)?)?;
+        let start = steps.take_u32()?.min(file.bytes.len());
         match step {
             1 => {
                 let length = u16::from_le_bytes(steps.take(2)?.try_into().ok()?);
                 let bytes = steps.take(usize::from(length).min(steps.rest.len()))?;
-                let fits = bytes.len().min(file.bytes.len() - start);
-                file.bytes[start..start + fits].copy_from_slice(&bytes[..fits]);
+                let copy_len = bytes.len().min(file.bytes.len() - start);
+                file.bytes[start..start + copy_len].copy_from_slice(&bytes[..copy_len]);
             }
             2 => {
-                let end = start.saturating_add(steps.number()?).min(file.bytes.len());
+                let end = start.saturating_add(steps.take_u32()?).min(file.bytes.len());
                 file.unreadable.push(start..end);
             }
             _ => return None,
@@ -157,14 +157,14 @@ impl ReadDisk for Directory {
     }
 }
 
-/// File numbers from here on denote snapshots.
-const SNAPSHOTS: u8 = 128;
+/// File numbers at or above this value denote snapshots.
+const FIRST_SNAPSHOT: u8 = 128;
 
 fn file_id(number: u8) -> FileId {
     match number {
         0 => FileId::Identity,
-        segment @ 1..SNAPSHOTS => FileId::Segment(u64::from(segment)),
-        snapshot => FileId::Snapshot(u64::from(snapshot - SNAPSHOTS)),
+        segment @ 1..FIRST_SNAPSHOT => FileId::Segment(u64::from(segment)),
+        snapshot => FileId::Snapshot(u64::from(snapshot - FIRST_SNAPSHOT)),
     }
 }
 
@@ -172,16 +172,16 @@ fn file_number(id: FileId) -> u8 {
     match id {
         FileId::Identity => 0,
         FileId::Segment(number) => u8::try_from(number).expect("samples have few segments"),
-        FileId::Snapshot(index) => SNAPSHOTS + u8::try_from(index).expect("samples have early snapshots"),
+        FileId::Snapshot(index) => FIRST_SNAPSHOT + u8::try_from(index).expect("samples have early snapshots"),
     }
 }
 
-/// Ranges of non-zero bytes, including short gaps.
+/// The ranges of non-zero bytes. Ranges separated by only a few zeros are merged.
 fn runs(bytes: &[u8]) -> Vec<Range<usize>> {
     let mut runs: Vec<Range<usize>> = Vec::new();
     for at in (0..bytes.len()).filter(|at| bytes[*at] != 0) {
         match runs.last_mut() {
-            Some(run) if at - run.end < GAP && at + 1 - run.start <= usize::from(u16::MAX) => run.end = at + 1,
+            Some(run) if at - run.end < ZERO_GAP_MIN && at + 1 - run.start <= usize::from(u16::MAX) => run.end = at + 1,
             _ => runs.push(at..at + 1),
         }
     }
@@ -199,7 +199,7 @@ impl<'a> Steps<'a> {
         Some(taken)
     }
 
-    fn number(&mut self) -> Option<usize> {
+    fn take_u32(&mut self) -> Option<usize> {
         Some(u32::from_le_bytes(self.take(4)?.try_into().ok()?) as usize)
     }
 }
@@ -233,6 +233,6 @@ mod tests {
         assert_eq!(directory.files(), Ok(vec![(FileId::Segment(1), SIZE_MAX as u64)]));
         assert_eq!(directory.read(FileId::Segment(1), 199, 5), Ok(b"\0abc\0".to_vec()));
         assert_eq!(Directory::decode(&[9]), Directory::default());
-        assert_eq!(Directory::decode(&[1, 0, 0, 0, 0, 1, 0, 7]), Directory::default(), "bytes of no file");
+        assert_eq!(Directory::decode(&[1, 0, 0, 0, 0, 1, 0, 7]), Directory::default(), "a write without a file");
     }
 }

@@ -22,13 +22,13 @@ const CONNECTION: ConnectionId = ConnectionId(1);
 /// Maximum number of event loop iterations that the gateway may need to become idle after the last request.
 const TURNS_MAX: usize = 100;
 
-/// For any input, the gateway never panics, and becomes idle.
+/// For any input, the gateway must not panic and must eventually become idle.
 pub fn etcd_connection(bytes: &[u8]) {
     let (mut gateway, mut store) = (Gateway::new("http", Limits::default(), 1), Store::new(StoreLimits::default()));
     gateway.connect(CONNECTION);
     gateway.receive(CONNECTION, bytes);
     for turn in 0..TURNS_MAX {
-        gateway.turn(Time(1), member(store.revision()));
+        gateway.turn(Time(1), member_status(store.revision()));
         gateway.take_output(CONNECTION);
         let (mut inputs, requests) = (Vec::new(), gateway.take_requests());
         gateway.take_inputs(&mut inputs);
@@ -78,7 +78,7 @@ fn respond(store: &mut Store, index: Index, request: ClientRequest) -> Option<Cl
     Some(response.unwrap_or_else(|error| ClientResponse::Refused { request: key, refusal: error.into() }))
 }
 
-fn member(revision: Revision) -> MemberStatus {
+fn member_status(revision: Revision) -> MemberStatus {
     let (view, last) = (View { round: 1, node: NodeId(0) }, Index(1));
     let status = Status {
         node: NodeId(0),
@@ -108,7 +108,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// The bytes of a new HTTP/2 connection that calls these gRPC methods.
-fn calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
+fn grpc_calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
     const SETTINGS: u8 = 4;
     const HEADERS: u8 = 1;
     const DATA: u8 = 0;
@@ -118,8 +118,8 @@ fn calls(calls: &[(&str, &dyn Fn() -> Vec<u8>)]) -> Vec<u8> {
     for ((path, message), stream) in calls.iter().zip((1..).step_by(2)) {
         // HPACK's static table has `:method POST` and `:scheme http`. Path and authority are indexed names with literal
         // values.
-        let path = [&[0x83, 0x86, 0x04, path.len() as u8][..], path.as_bytes(), b"\x41\x01h"].concat();
-        bytes.extend(frame(HEADERS, END_HEADERS, stream, &path));
+        let headers = [&[0x83, 0x86, 0x04, path.len() as u8][..], path.as_bytes(), b"\x41\x01h"].concat();
+        bytes.extend(frame(HEADERS, END_HEADERS, stream, &headers));
         let message = message();
         let message = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
         bytes.extend(frame(DATA, END_STREAM, stream, &message));
@@ -165,15 +165,15 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut samples = vec![
         (
             "put-and-range",
-            calls(&[
+            grpc_calls(&[
                 ("/etcdserverpb.KV/Put", &|| put().encode_to_vec()),
                 ("/etcdserverpb.KV/Range", &|| range().encode_to_vec()),
             ]),
         ),
-        ("transaction", calls(&[("/etcdserverpb.KV/Txn", &transaction)])),
+        ("transaction", grpc_calls(&[("/etcdserverpb.KV/Txn", &transaction)])),
         (
             "watch-and-lease",
-            calls(&[("/etcdserverpb.Watch/Watch", &watch), ("/etcdserverpb.Lease/LeaseGrant", &grant)]),
+            grpc_calls(&[("/etcdserverpb.Watch/Watch", &watch), ("/etcdserverpb.Lease/LeaseGrant", &grant)]),
         ),
     ];
     samples.extend(json_samples());

@@ -22,8 +22,8 @@ pub fn peer_frame(bytes: &[u8]) {
     let frames = with_checksums::<PeerMessage>(bytes);
     let piece = Piece { frame: Some(()), range: 0..frames.len(), is_last: true, wants_ack: true, has_backlog: false };
     for stream in [bytes, &[&piece.head()[..], &frames, &frames].concat()] {
-        let part = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
-        assert_eq!(read_link([stream]), read_link(stream.chunks(part)), "cut into parts of {part} bytes");
+        let part_len = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
+        assert_eq!(read_link([stream]), read_link(stream.chunks(part_len)), "cut into parts of {part_len} bytes");
     }
 }
 
@@ -49,7 +49,7 @@ pub fn client_frame(bytes: &[u8]) {
 
 fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     check_stream::<M>(bytes);
-    // Checksums reject almost every change to a frame, so a repaired copy is used to reach the decoder behind the
+    // Checksums reject almost every change to a frame, so a repaired copy is used to reach the decoding after the
     // checksum test.
     let repaired = with_checksums::<M>(bytes);
     check_stream::<M>(&repaired);
@@ -63,9 +63,9 @@ fn check<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
 /// However the bytes are split into reads, they must produce the same messages and the same error.
 fn check_stream<M: Framed + PartialEq + Debug>(bytes: &[u8]) {
     let whole = read_all::<M>([bytes]);
-    let part = 1 + bytes.last().map_or(0, |byte| usize::from(*byte));
-    let parts = read_all::<M>(bytes.chunks(part));
-    assert_eq!(whole, parts, "cut into parts of {part} bytes");
+    let part_len = 1 + bytes.last().map_or(0, |byte| usize::from(*byte));
+    let parts = read_all::<M>(bytes.chunks(part_len));
+    assert_eq!(whole, parts, "cut into parts of {part_len} bytes");
 }
 
 fn read_all<'a, M: Framed>(parts: impl IntoIterator<Item = &'a [u8]>) -> (Vec<M>, Option<FrameError>) {
@@ -228,7 +228,7 @@ mod tests {
     use crate::mutation::Mutator;
 
     /// How many of 2000 generated inputs decode as messages once their checksums are repaired.
-    fn decodable<M: Framed>(samples: Vec<(&'static str, Vec<u8>)>) -> usize {
+    fn count_decodable<M: Framed>(samples: Vec<(&'static str, Vec<u8>)>) -> usize {
         let mut mutator = Mutator::new(1, samples.into_iter().map(|(_, bytes)| bytes).collect());
         let inputs = (0..2000).map(|_| with_checksums::<M>(&mutator.input()));
         inputs.filter(|frame| decode_frame::<M>(&Bytes::from(frame.clone())).is_ok()).count()
@@ -237,9 +237,9 @@ mod tests {
     #[test]
     fn the_codec_accepts_many_random_inputs_and_refuses_many() {
         for count in [
-            decodable::<PeerMessage>(peer_samples()),
-            decodable::<ClientRequest>(client_samples()),
-            decodable::<ClientResponse>(client_samples()),
+            count_decodable::<PeerMessage>(peer_samples()),
+            count_decodable::<ClientRequest>(client_samples()),
+            count_decodable::<ClientResponse>(client_samples()),
         ] {
             assert!((100..1900).contains(&count), "{count} of 2000");
         }

@@ -17,16 +17,16 @@ use iosdb_store::Operation;
 /// cannot. The recovered entries must be in order, a second recovery must find the same entries, and records appended
 /// afterwards must be recovered too.
 pub fn journal_image(bytes: &[u8]) {
-    let found = Directory::decode(bytes);
-    let mut repaired = found.clone();
+    let original = Directory::decode(bytes);
+    let mut repaired = original.clone();
     for (_, bytes) in repaired.contents() {
         repair_checksums(bytes);
     }
     let seal = if bytes.len().is_multiple_of(2) { Seal::Lazy } else { Seal::Eager };
-    if repaired != found {
+    if repaired != original {
         check(repaired, seal);
     }
-    check(found, seal);
+    check(original, seal);
 }
 
 fn check(directory: Directory, seal: Seal) {
@@ -34,7 +34,7 @@ fn check(directory: Directory, seal: Seal) {
     check_node(directory, seal);
 }
 
-fn owner(seal: Seal) -> NodeConfig {
+fn owner_config(seal: Seal) -> NodeConfig {
     config(0, 1, seal)
 }
 
@@ -47,7 +47,7 @@ fn start(directory: Directory, seal: Seal) -> Result<Cluster, OpenError> {
 }
 
 fn open(directory: &mut Directory, seal: Seal) -> Result<(Journal, Recovered), JournalError> {
-    let NodeConfig { node, configuration, options } = owner(seal);
+    let NodeConfig { node, configuration, options } = owner_config(seal);
     Journal::open(node, configuration.genesis_hash(), options.journal, directory)
 }
 
@@ -60,18 +60,18 @@ fn check_journal(mut directory: Directory, seal: Seal) {
     settle(&mut journal, &mut directory);
     assert!(journal.ready(), "the opening sequence ends");
 
-    let (_, again) = open(&mut directory, seal).expect("a directory that opened opens again");
-    assert!(again.identity.incarnation > recovered.identity.incarnation, "every incarnation has its own number");
+    let (_, reopened) = open(&mut directory, seal).expect("a directory that opened opens again");
+    assert!(reopened.identity.incarnation > recovered.identity.incarnation, "every incarnation has its own number");
     assert_eq!(
-        without_incarnation(&again),
+        without_incarnation(&reopened),
         without_incarnation(&recovered),
         "two openings of the same directory recover different states"
     );
 
     let added = append(&mut journal, &mut directory, &recovered);
-    let (_, again) = open(&mut directory, seal).expect("a directory that was written to opens again");
+    let (_, reopened) = open(&mut directory, seal).expect("a directory that was written to opens again");
     for (index, batch) in added {
-        let entry = again.entries.iter().find(|entry| entry.index == index);
+        let entry = reopened.entries.iter().find(|entry| entry.index == index);
         let accepted = entry.and_then(|entry| entry.accepted.as_ref());
         assert_eq!(accepted, Some(&(recovered.identity.promised, batch)), "the acceptance at {index} is durable");
     }
@@ -140,13 +140,13 @@ const OWNER: NodeId = NodeId(0);
 /// give a reason. After opening it must become leader and execute the recovered entries, unless it would first have to
 /// fill a gap of millions of indexes.
 fn check_node(directory: Directory, seal: Seal) {
-    let short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
+    let is_log_short = open(&mut directory.clone(), seal).is_ok_and(|(_, recovered)| has_short_log(&recovered));
     let mut cluster = match start(directory, seal) {
         Ok(cluster) => cluster,
         Err(OpenError::Option(_) | OpenError::NotAMember(_)) => panic!("the configuration is sound"),
         Err(_) => return,
     };
-    if !short {
+    if !is_log_short {
         return;
     }
     cluster.member(OWNER).is_disk_paused = false;
@@ -169,7 +169,7 @@ fn repair_checksums(bytes: &mut [u8]) {
     const HEADER: usize = 96;
     for at in (0..bytes.len()).step_by(8) {
         let Some(magic) = bytes[at..].first_chunk::<4>() else { return };
-        let end = match magic {
+        let part_len = match magic {
             b"ioNd" | b"ioSg" | b"ioSn" if at % BLOCK == 0 => {
                 let length = bytes.get(at + 12..at + 16).map(|four| u32::from_le_bytes(four.try_into().expect("four")));
                 16 + length.unwrap_or(0) as usize
@@ -177,18 +177,18 @@ fn repair_checksums(bytes: &mut [u8]) {
             b"ioRc" | b"ioId" => HEADER,
             _ => continue,
         };
-        if let Some(part) = bytes.get_mut(at..at.saturating_add(end)).filter(|part| part.len() >= 16) {
+        if let Some(part) = bytes.get_mut(at..at.saturating_add(part_len)).filter(|part| part.len() >= 16) {
             let checksum = crc32fast::hash(&part[8..]);
             part[4..8].copy_from_slice(&checksum.to_le_bytes());
         }
     }
 }
 
-fn batch(payload: usize) -> Batch {
+fn batch(payload_len: usize) -> Batch {
     let mut builder = BatchBuilder::default();
     builder.push(&Command::Register);
     let session = SessionId { index: Index(1), position: 0 };
-    let payload = Bytes::from(vec![b'p'; payload]);
+    let payload = Bytes::from(vec![b'p'; payload_len]);
     builder.push(&Command::Request { session, sequence: Sequence(1), acked: Sequence(0), payload });
     builder.finish(Stamp::without_leader(Time(1)))
 }
@@ -196,7 +196,7 @@ fn batch(payload: usize) -> Batch {
 /// Sample directories written by nodes, at several stages of their life, some of them damaged.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut fresh = Directory::default();
-    let configuration = owner(Seal::Lazy).configuration;
+    let configuration = owner_config(Seal::Lazy).configuration;
     for action in journal::format(NodeId(0), DiskNonce(7), &configuration) {
         fresh.perform(&action);
     }
@@ -343,7 +343,7 @@ mod tests {
     fn impossible_directories_are_refused() {
         let refused = |wanted: &str| {
             let (_, input) = samples().into_iter().find(|(name, _)| *name == wanted).expect("a sample");
-            start(Directory::decode(&input), Seal::Lazy).expect_err("it does not open")
+            start(Directory::decode(&input), Seal::Lazy).expect_err("the directory must not open")
         };
         assert!(matches!(refused("apart"), OpenError::LogGap(_)));
         assert!(matches!(refused("promised"), OpenError::Promise(_)));
@@ -354,7 +354,7 @@ mod tests {
         let corpus = samples().into_iter().map(|(_, input)| input).collect();
         let mut mutator = Mutator::new(1, corpus);
         let inputs = (0..1000).map(|_| Directory::decode(&mutator.input()));
-        let open = inputs.filter(|directory| open(&mut directory.clone(), Seal::Lazy).is_ok()).count();
-        assert!((200..900).contains(&open), "{open} of 1000");
+        let opened = inputs.filter(|directory| open(&mut directory.clone(), Seal::Lazy).is_ok()).count();
+        assert!((200..900).contains(&opened), "{opened} of 1000");
     }
 }

@@ -1,5 +1,5 @@
-//! Generates damaged and random inputs for the stable toolchain, where no coverage guides the search. Everything
-//! follows from a seed, so a failure can be repeated.
+//! Generates damaged and random inputs for the stable toolchain, where no coverage guides the search. A seed
+//! determines all inputs, so a failure can be reproduced.
 
 use rand_chacha::{
     ChaCha8Rng,
@@ -15,10 +15,10 @@ pub struct Mutator {
 
 /// Maximum length of a purely random input, in bytes.
 const RANDOM_LEN_MAX: u64 = 300;
-/// Maximum number of additional changes to an input.
+/// Maximum number of changes to one input.
 const CHANGES_MAX: u64 = 6;
 /// Values that often expose bugs in the handling of lengths, counts and indexes.
-const EDGES: [u64; 8] = [0, 1, 0x7f, 0x80, 0xff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
+const BOUNDARY_VALUES: [u64; 8] = [0, 1, 0x7f, 0x80, 0xff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
 impl Mutator {
     /// Creates a generator whose inputs depend only on `seed` and `corpus`.
@@ -28,36 +28,36 @@ impl Mutator {
 
     /// The next input: usually a corpus entry with a few changes, sometimes random bytes.
     pub fn input(&mut self) -> Vec<u8> {
-        if self.corpus.is_empty() || self.below(16) == 0 {
-            let mut noise = vec![0; self.below(RANDOM_LEN_MAX) as usize];
+        if self.corpus.is_empty() || self.random_below(16) == 0 {
+            let mut noise = vec![0; self.random_below(RANDOM_LEN_MAX) as usize];
             self.rng.fill_bytes(&mut noise);
             return noise;
         }
         let mut input = self.corpus_entry();
-        for _ in 0..=self.below(CHANGES_MAX) {
-            self.change(&mut input);
+        for _ in 0..=self.random_below(CHANGES_MAX) {
+            self.mutate(&mut input);
         }
         input
     }
 
-    fn change(&mut self, input: &mut Vec<u8>) {
-        let at = self.below(input.len() as u64 + 1) as usize;
+    fn mutate(&mut self, input: &mut Vec<u8>) {
+        let at = self.random_below(input.len() as u64 + 1) as usize;
         let rest = input.len() - at;
-        let part = self.below(rest.min(40) as u64 + 1) as usize;
-        match self.below(7) {
-            0 if rest > 0 => input[at] ^= 1 << self.below(8),
-            1 if rest > 0 => input[at] = self.below(256) as u8,
+        let span_len = self.random_below(rest.min(40) as u64 + 1) as usize;
+        match self.random_below(7) {
+            0 if rest > 0 => input[at] ^= 1 << self.random_below(8),
+            1 if rest > 0 => input[at] = self.random_below(256) as u8,
             2 => input.truncate(at),
-            3 => drop(input.drain(at..at + part)),
-            4 => input.extend_from_within(at..at + part),
+            3 => drop(input.drain(at..at + span_len)),
+            4 => input.extend_from_within(at..at + span_len),
             5 => {
-                let edge = EDGES[self.below(EDGES.len() as u64) as usize].to_le_bytes();
-                let width = rest.min(1 << self.below(4));
+                let edge = BOUNDARY_VALUES[self.random_below(BOUNDARY_VALUES.len() as u64) as usize].to_le_bytes();
+                let width = rest.min(1 << self.random_below(4));
                 input[at..at + width].copy_from_slice(&edge[..width]);
             }
             _ => {
                 let other = self.corpus_entry();
-                let from = self.below(other.len() as u64 + 1) as usize;
+                let from = self.random_below(other.len() as u64 + 1) as usize;
                 input.truncate(at);
                 input.extend_from_slice(&other[from..]);
             }
@@ -65,12 +65,12 @@ impl Mutator {
     }
 
     fn corpus_entry(&mut self) -> Vec<u8> {
-        let index = self.below(self.corpus.len() as u64) as usize;
+        let index = self.random_below(self.corpus.len() as u64) as usize;
         self.corpus[index].clone()
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
-        // The bias of the remainder does not matter for such small limits.
+    fn random_below(&mut self, limit: u64) -> u64 {
+        // Modulo bias does not matter for such small limits.
         self.rng.next_u64() % limit.max(1)
     }
 }

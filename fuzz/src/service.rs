@@ -23,20 +23,20 @@ pub fn service_request(bytes: &[u8]) {
 /// that is accepted as a read must change nothing, and must give the same answer whether it is run as a read or as a
 /// write.
 fn check_request(bytes: &[u8]) {
-    let before = store();
+    let before = sample_store();
     let (mut one, mut other) = (before.clone(), before.clone());
     let (changed, reply) = apply(&mut one, bytes);
     assert_eq!((changed, &reply), (apply(&mut other, bytes).0, &apply(&mut before.clone(), bytes).1));
     assert_eq!(one.fingerprint(), other.fingerprint());
     assert!(Reply::decode(&reply).is_ok(), "an unreadable reply");
 
-    let mut answer = Vec::new();
-    before.query(bytes, &mut answer);
-    assert!(Reply::decode(&answer).is_ok(), "an unreadable answer");
+    let mut query_reply = Vec::new();
+    before.query(bytes, &mut query_reply);
+    assert!(Reply::decode(&query_reply).is_ok(), "an unreadable answer");
     if before.check(Access::Read, bytes).is_ok() {
         assert!(before.check(Access::Write, bytes).is_ok(), "a read may go through the log");
         assert!(!changed, "a read changed something");
-        assert_eq!(answer, reply);
+        assert_eq!(query_reply, reply);
     }
 }
 
@@ -45,7 +45,7 @@ fn check_line(line: &str) {
     let Ok((access, request)) = text::parse_line(line) else { return };
     let parts = iosdb_store::split_rewrites(&request);
     assert_eq!(parts.concat(), request, "a split request lost something");
-    match store().check(access, &request) {
+    match sample_store().check(access, &request) {
         Ok(()) | Err(RequestError::TooLarge { .. }) => check_request(&request),
         Err(error) => panic!("{line:?} became a request that is refused: {error:?}"),
     }
@@ -62,7 +62,7 @@ fn apply(store: &mut Store, request: &[u8]) -> (bool, Vec<u8>) {
     (store.fingerprint() != before, reply)
 }
 
-fn store() -> Store {
+fn sample_store() -> Store {
     let mut store = Store::default();
     for (key, value) in [("A", "1"), ("B", ""), ("key", "value")] {
         let request = encode(&[Operation::put(key.as_bytes(), value.as_bytes())]);
@@ -86,7 +86,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let several = [Operation::put(b"C", value), swap.operation(), Operation::delete(b"B"), Operation::get(key)];
     let reads = [Operation::get(key), Operation::count(Keys::One(key)), Operation::count(Keys::ALL)];
     let list = Operation::Range(Range { limit: 10, ..Range::new(Keys::From(b"k")) });
-    let (_, reply) = apply(&mut store(), &encode(&several));
+    let (_, reply) = apply(&mut sample_store(), &encode(&several));
     vec![
         ("several", encode(&several).to_vec()),
         ("reads", encode(&reads).to_vec()),

@@ -9,22 +9,22 @@ use iosdb_core::{
 use iosdb_store::{Operation, Store};
 
 /// Length of an input's header: the index and the state hash that the snapshot claims to have.
-const HEAD: usize = 16;
+const HEADER_LEN: usize = 16;
 /// The chunk size in bytes for the second, chunked restore of the stream. Any size must give the same result.
 const CHUNK_SIZE: usize = 7;
 
 /// Restores a snapshot stream as a whole and in chunks. Both must fail, or both must give the same state. Taking a
 /// snapshot of that state and restoring it must give the same state again.
 pub fn snapshot_stream(bytes: &[u8]) {
-    let Some((head, stream)) = bytes.split_first_chunk::<HEAD>() else { return };
+    let Some((head, stream)) = bytes.split_first_chunk::<HEADER_LEN>() else { return };
     let [index, state_hash] = [&head[..8], &head[8..]].map(|n| u64::from_le_bytes(n.try_into().expect("eight bytes")));
     let whole = restore(index, state_hash, [stream]);
     let chunks = restore(index, state_hash, stream.chunks(CHUNK_SIZE));
     assert_eq!(whole.is_ok(), chunks.is_ok(), "dividing a stream changes its result");
     if let (Ok(mut whole), Ok(chunks)) = (whole, chunks) {
         assert_eq!(whole.state_hash(), chunks.state_hash());
-        let again = take(&mut whole);
-        let restored = restore(index, state_hash, [&again[..]]).expect("a snapshot can be restored");
+        let new_stream = take_snapshot(&mut whole);
+        let restored = restore(index, state_hash, [&new_stream[..]]).expect("a snapshot can be restored");
         assert_eq!(restored.state_hash(), whole.state_hash());
     }
 }
@@ -33,7 +33,7 @@ fn genesis() -> Configuration {
     config(0, 1, Seal::Lazy).configuration
 }
 
-fn blank() -> Machine<Store> {
+fn empty_machine() -> Machine<Store> {
     Machine::new(Store::default(), genesis().session_ttl())
 }
 
@@ -42,14 +42,14 @@ fn restore<'a>(
     state_hash: u64,
     chunks: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Machine<Store>, SnapshotError> {
-    let mut restorer = Restorer::begin(&blank(), &genesis());
+    let mut restorer = Restorer::begin(&empty_machine(), &genesis());
     for chunk in chunks {
         restorer.take(chunk)?;
     }
     restorer.finish(Index(index), state_hash).map(|(machine, _)| machine)
 }
 
-fn take(machine: &mut Machine<Store>) -> Vec<u8> {
+fn take_snapshot(machine: &mut Machine<Store>) -> Vec<u8> {
     let mut snapshotter = Snapshotter::begin(machine, &ConfigurationHistory::new(genesis()));
     let mut stream = Vec::new();
     while !snapshotter.is_over() {
@@ -62,7 +62,7 @@ fn take(machine: &mut Machine<Store>) -> Vec<u8> {
 /// Snapshots of states of several sizes.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let sample = |batches: &[Vec<Command>]| {
-        let mut machine = blank();
+        let mut machine = empty_machine();
         for (index, commands) in (1..).map(Index).zip(batches) {
             let mut builder = BatchBuilder::default();
             commands.iter().for_each(|command| builder.push(command));
@@ -74,7 +74,7 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
             );
         }
         let head = [machine.applied().0, machine.state_hash()].map(u64::to_le_bytes).concat();
-        [head, take(&mut machine)].concat()
+        [head, take_snapshot(&mut machine)].concat()
     };
     let session = SessionId { index: Index(1), position: 0 };
     let put = |sequence: u64| {
@@ -100,16 +100,16 @@ mod tests {
 
     #[test]
     fn samples_restore_and_most_mutations_do_not() {
-        let is_state = |input: &[u8]| {
+        let can_restore = |input: &[u8]| {
             let number = |at: usize| u64::from_le_bytes(input[at..at + 8].try_into().expect("eight bytes"));
-            restore(number(0), number(8), [&input[HEAD..]]).is_ok()
+            restore(number(0), number(8), [&input[HEADER_LEN..]]).is_ok()
         };
         let corpus: Vec<Vec<u8>> = samples().into_iter().map(|(_, input)| input).collect();
-        assert!(corpus.iter().all(|input| is_state(input)));
+        assert!(corpus.iter().all(|input| can_restore(input)));
         let mut mutator = Mutator::new(1, corpus.clone());
         let mutated: Vec<Vec<u8>> = (0..1000).map(|_| mutator.input()).collect();
-        let states = mutated.iter().filter(|input| input.len() >= HEAD && is_state(input)).count();
-        let samples = mutated.iter().filter(|input| corpus.contains(input)).count();
-        assert!(states >= samples && states < samples + 50, "{states} of 1000, {samples} of them samples");
+        let restored = mutated.iter().filter(|input| input.len() >= HEADER_LEN && can_restore(input)).count();
+        let unchanged = mutated.iter().filter(|input| corpus.contains(input)).count();
+        assert!(restored >= unchanged && restored < unchanged + 50, "{restored} of 1000, {unchanged} unchanged");
     }
 }

@@ -1,5 +1,5 @@
-//! Tests of memory usage: a receiver allocates at most in proportion to the bytes received, whatever their length
-//! fields claim; and healthy links and members allocate almost nothing.
+//! Tests of memory usage: a receiver's allocations are bounded by the bytes actually received, whatever length
+//! fields claim. Healthy links and members allocate almost nothing.
 //!
 //! This file has a single test, because the counting allocator covers all threads of the process.
 
@@ -51,7 +51,7 @@ struct Cost {
     calls: usize,
 }
 
-fn cost(work: impl FnOnce()) -> Cost {
+fn measure(work: impl FnOnce()) -> Cost {
     let (live, calls) = (LIVE.load(Relaxed), CALLS.load(Relaxed));
     PEAK.store(live, Relaxed);
     work();
@@ -80,7 +80,7 @@ fn oversized_lengths_allocate_nothing() {
     for lengths in [(100 << 20, 0), (0, 100 << 20), (0, u32::MAX as usize), (u32::MAX as usize, u32::MAX as usize)] {
         let head = head::<PeerMessage>(lengths.0, lengths.1, &[]);
         let mut reader = FrameReader::<PeerMessage>::default();
-        let cost = cost(|| assert!(reader.read(&mut head.as_slice(), &mut SmallPayloads::default()).is_err()));
+        let cost = measure(|| assert!(reader.read(&mut head.as_slice(), &mut SmallPayloads::default()).is_err()));
         assert!(cost.calls == 0, "{lengths:?}: {} allocations", cost.calls);
     }
 }
@@ -88,9 +88,9 @@ fn oversized_lengths_allocate_nothing() {
 fn announced_payloads_allocate_only_received_bytes() {
     let sent = [head::<PeerMessage>(1, 31 << 20, &[]), vec![0; 100]].concat();
     let mut reader = FrameReader::<PeerMessage>::default();
-    let cost = cost(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut SmallPayloads::default()), Ok(None)));
-    assert!(reader.pending() == HEAD_LEN + 100 && cost.peak < 80 << 10, "{} bytes for 100", cost.peak);
-    assert!((cost.peak / 2..=cost.peak).contains(&reader.memory()), "it says {} of {}", reader.memory(), cost.peak);
+    let cost = measure(|| assert_eq!(reader.read(&mut sent.as_slice(), &mut SmallPayloads::default()), Ok(None)));
+    assert!(reader.pending() == HEAD_LEN + 100 && cost.peak < 80 << 10, "100 bytes allocated {}", cost.peak);
+    assert!((cost.peak / 2..=cost.peak).contains(&reader.memory()), "reports {} of {}", reader.memory(), cost.peak);
 }
 
 fn counts_in_headers_cost_at_most_a_megabyte() {
@@ -102,8 +102,8 @@ fn counts_in_headers_cost_at_most_a_megabyte() {
     for header in [entries, hello, promise] {
         let frame = [head::<PeerMessage>(header.len(), 0, &header), header].concat();
         let mut reader = FrameReader::<PeerMessage>::default();
-        let cost = cost(|| assert!(reader.read(&mut frame.as_slice(), &mut SmallPayloads::default()).is_err()));
-        assert!(cost.peak < 2 << 20, "{} bytes for {}", cost.peak, frame.len());
+        let cost = measure(|| assert!(reader.read(&mut frame.as_slice(), &mut SmallPayloads::default()).is_err()));
+        assert!(cost.peak < 2 << 20, "{} bytes allocated for {} received", cost.peak, frame.len());
     }
 }
 
@@ -150,7 +150,7 @@ fn check_link<M: Framed>(message: &M, times: usize, calls_max: usize) {
         assert_eq!(received, 1);
     };
     send();
-    let cost = cost(|| (0..times).for_each(|_| send()));
+    let cost = measure(|| (0..times).for_each(|_| send()));
     assert!(cost.calls <= calls_max, "{} allocations for {times} messages, {calls_max} expected", cost.calls);
 }
 
@@ -165,11 +165,11 @@ fn healthy_cluster_allocates_per_batch() {
         // Warms up: all keys exist, and all buffers have their final size.
         replicas.run(BATCHES as u64, batch);
         nodes.run(20_000 / batch as u64, batch);
-        let calls = cost(|| replicas.run(BATCHES as u64, batch)).calls;
+        let calls = measure(|| replicas.run(BATCHES as u64, batch)).calls;
         assert!(calls <= 3 * BATCHES, "{calls} allocations for {BATCHES} batches of {batch}");
-        let calls = cost(|| nodes.run(BATCHES as u64, batch)).calls;
+        let calls = measure(|| nodes.run(BATCHES as u64, batch)).calls;
         // Each member keeps the value that a put replaces.
-        let most = (12 + 7 * batch) * BATCHES;
-        assert!(calls <= most, "{calls} allocations for {BATCHES} batches of {batch} puts, {most} expected");
+        let calls_max = (12 + 7 * batch) * BATCHES;
+        assert!(calls <= calls_max, "{calls} allocations for {BATCHES} batches of {batch} puts, limit {calls_max}");
     }
 }

@@ -11,7 +11,7 @@ fn target(name: &str) -> Target {
 }
 
 /// The committed inputs of a target by file name.
-fn committed(target: Target) -> Vec<(String, Vec<u8>)> {
+fn committed_inputs(target: Target) -> Vec<(String, Vec<u8>)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target.name);
     let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut inputs: Vec<_> = files
@@ -27,7 +27,7 @@ fn committed(target: Target) -> Vec<(String, Vec<u8>)> {
 
 fn replay(name: &str) {
     let target = target(name);
-    let mut corpus = committed(target);
+    let mut corpus = committed_inputs(target);
     corpus.extend((target.samples)().into_iter().map(|(name, bytes)| (format!("today's {name}"), bytes)));
     for (name, bytes) in &corpus {
         run(target, name, bytes);
@@ -85,7 +85,7 @@ fn scenario_text() {
 #[test]
 fn every_sample_has_a_committed_file() {
     for target in TARGETS {
-        let corpus = committed(target);
+        let corpus = committed_inputs(target);
         for (name, _) in (target.samples)() {
             assert!(
                 corpus.iter().any(|(file, _)| file == name),

@@ -3,7 +3,7 @@
 //! ```text
 //! LOCK                      locked (flock) by the process that uses the directory; holds its pid
 //! identity                  the identity slots
-//! identity.new              the same while a directory is being formatted
+//! identity.new              the identity's temporary name while the directory is being formatted
 //! genesis                   the configuration that the cluster was bootstrapped with; the identity has its hash
 //! FORGETFUL                 its node kept no journal, so the directory must not be used again
 //! JOINING                   the disk has joined a running cluster, and has not voted yet
@@ -15,8 +15,8 @@
 //! with advice on what to do. The journal defines the content of the files.
 //!
 //! Directories and files are created with permissions for their owner only. If other users can read an existing
-//! directory, the member uses it but logs a warning. Root must not leave files of its own in the directory of another
-//! user: see [`Owner`].
+//! directory, the member uses it but logs a warning. Root must not leave root-owned files in another user's
+//! directory: see [`Owner`].
 
 mod folder;
 mod formatting;
@@ -105,7 +105,7 @@ pub enum DirectoryError {
     },
 }
 
-/// Advice for a directory without data. If an existing member formats a new directory, its cluster refuses that member.
+/// Advice for a directory without data. A cluster refuses an existing member that has formatted a new directory.
 const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: its \
     cluster refuses it with an empty directory. Only a member of a new cluster starts with --init";
 
@@ -146,7 +146,7 @@ impl fmt::Display for DirectoryError {
             ),
             Self::Unusable { path, operation, error } => {
                 write!(f, "cannot {operation} {}: {error}", path.display())?;
-                advice_for(path, error).map_or(Ok(()), |next| write!(f, "; {next}"))
+                advice_for(path, error).map_or(Ok(()), |advice| write!(f, "; {advice}"))
             }
         }
     }
@@ -170,8 +170,8 @@ impl Directory {
     /// Opens and locks a formatted directory.
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         check_formatted(path)?;
-        // Formatting may have been interrupted before the identity's name was durable. And directories of the first
-        // version of Ios have no folder for snapshots.
+        // Formatting may have been interrupted before the identity's name was durable. Also, directories created by
+        // the first version of Ios have no snapshot folder.
         perform(formatting::subdirectories(path))?;
         let directory = Self::lock(path)?;
         directory.check_access(Access::READ_OK | Access::WRITE_OK)?;
@@ -183,7 +183,7 @@ impl Directory {
     pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
         let Some(owner) = Owner::other_than_root(path) else { return Ok(()) };
         Err(match contents(path)? {
-            // The path is wrong, so the error must not advise changing the owner of these files.
+            // Foreign files mean that the path is wrong, so the error must not advise changing their owner.
             Contents::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
             _ => DirectoryError::OtherOwner { path: path.to_owned(), owner },
         })
@@ -242,11 +242,11 @@ impl Directory {
     /// precedence, so `configured` may list the current members and settings. Only the application must match.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
         let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
-        let is_own = |recorded: &Configuration| {
-            let has_hash = identity.is_some_and(|identity| identity.has_genesis(recorded.genesis_hash()));
-            has_hash && recorded.draft().application == configured.draft().application
+        let is_usable = |recorded: &Configuration| {
+            let hash_matches = identity.is_some_and(|identity| identity.has_genesis(recorded.genesis_hash()));
+            hash_matches && recorded.draft().application == configured.draft().application
         };
-        self.recorded_genesis().filter(is_own).unwrap_or_else(|| configured.clone())
+        self.recorded_genesis().filter(is_usable).unwrap_or_else(|| configured.clone())
     }
 
     /// Records the genesis configuration, unless the directory already has it. A torn write counts as absent.
@@ -260,8 +260,8 @@ impl Directory {
     /// Whether the directory records a genesis configuration that is unreadable, or does not match the hash in its
     /// identity. Directories from older versions have no such record.
     pub fn has_damaged_genesis(&self, identity: &Identity) -> bool {
-        let is_own = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
-        !is_own && self.path.join(GENESIS).exists()
+        let is_intact = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
+        !is_intact && self.path.join(GENESIS).exists()
     }
 
     fn recorded_genesis(&self) -> Option<Configuration> {
@@ -273,20 +273,20 @@ impl Directory {
     pub fn make(path: &Path, node: NodeId, genesis: u64) -> Result<Self, DirectoryError> {
         // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
         // process that formatted it might have died before it could report success.
-        let is_free = |contents: &Contents| match contents {
+        let may_format = |contents: &Contents| match contents {
             Contents::Missing | Contents::Blank => true,
             Contents::Unused(identity) => (identity.node, identity.genesis) == (node, genesis),
             Contents::Used | Contents::Foreign(_) => false,
         };
         match contents(path)? {
             Contents::Foreign(found) => return Err(DirectoryError::Foreign { path: path.to_owned(), found }),
-            contents if !is_free(&contents) => return Err(DirectoryError::Formatted(path.to_owned())),
+            contents if !may_format(&contents) => return Err(DirectoryError::Formatted(path.to_owned())),
             _ => {}
         }
         perform(formatting::directories(path))?;
         let locked = Self::lock(path)?;
         // Another process may have formatted it between the check and the lock.
-        if is_free(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
+        if may_format(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
     }
 
     /// Marks a directory returned by [`Directory::make`] as incomplete, until it is formatted. If formatting is
@@ -301,12 +301,12 @@ impl Directory {
         perform([Step::Write(self.path.join(JOINING), Vec::new()), Step::Sync(self.path.clone())])
     }
 
-    /// Whether the directory has the mark of [`Directory::begin_joining`].
+    /// Whether the directory has the mark set by [`Directory::begin_joining`].
     pub fn is_joining(path: &Path) -> bool {
         path.join(JOINING).exists()
     }
 
-    /// Durably removes the mark of [`Directory::begin_joining`]. This is safe while the member runs.
+    /// Durably removes the mark set by [`Directory::begin_joining`]. This is safe while the member runs.
     pub fn end_joining(path: &Path) -> Result<(), DirectoryError> {
         let mark = path.join(JOINING);
         fs::remove_file(&mark).map_err(unusable(&mark, "remove"))?;
@@ -338,19 +338,19 @@ impl Directory {
     }
 
     fn lock_within(path: &Path, timeout: Duration) -> Result<Self, DirectoryError> {
-        let file = path.join(LOCK);
-        let open = |writes| File::options().read(true).write(writes).create(writes).mode(0o600).open(&file);
+        let lock_path = path.join(LOCK);
+        let open = |writable| File::options().read(true).write(writable).create(writable).mode(0o600).open(&lock_path);
         let lock = retry_on_shortage(|| match open(true) {
             // On a read-only file system a member can still start, and waits until it can write.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open(false),
             result => result,
         });
-        let lock = lock.map_err(unusable(&file, "open"))?;
+        let lock = lock.map_err(unusable(&lock_path, "open"))?;
         lock_file(path, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
-        // The pid is only information for other processes. If it cannot be written, the file stays empty, so it never
-        // holds an old pid.
+        // The pid is purely informational. If it cannot be written, the file stays empty, so it never
+        // holds a stale pid.
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
-            tracing::debug!(path = %file.display(), "cannot write the pid to the lock file");
+            tracing::debug!(path = %lock_path.display(), "cannot write the pid to the lock file");
         }
         Self::at(path, Some(lock))
     }
@@ -402,9 +402,9 @@ fn perform(steps: impl IntoIterator<Item = Step>) -> Result<(), DirectoryError> 
 
 /// Retries an action while the system lacks memory or file handles. Such errors do not indicate a disk fault.
 #[expect(clippy::disallowed_methods, reason = "before the start nobody else waits, and no deadline is kept")]
-fn retry_on_shortage<T>(mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+fn retry_on_shortage<T>(mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for attempt in 0_u32.. {
-        match act() {
+        match action() {
             Err(error) if is_shortage(&error) => {
                 if attempt.is_multiple_of(100) {
                     tracing::warn!(%error, "the system lacks resources to open the data directory; trying again");
@@ -467,16 +467,16 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Missing),
         Err(error) => return Err(unusable(path, "read data directory")(error)),
     };
-    let mut used = None;
+    let mut data_file = None;
     for directory in [LOG, SNAPSHOTS] {
         match names_in(&path.join(directory)) {
-            Ok(names) => used = used.or(names.into_iter().next().map(|name| format!("{directory}/{name}"))),
+            Ok(names) => data_file = data_file.or(names.into_iter().next().map(|name| format!("{directory}/{name}"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(unusable(&path.join(directory), "read")(error)),
         }
     }
     if names.iter().any(|name| name == IDENTITY) {
-        if used.is_some() || names.iter().any(|name| name == FORGETFUL) {
+        if data_file.is_some() || names.iter().any(|name| name == FORGETFUL) {
             return Ok(Contents::Used);
         }
         // If the identity cannot be read, the directory counts as used, so that it is not formatted.
@@ -489,15 +489,15 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
     }
     // An interrupted attempt to restore a backup leaves a snapshot, and nothing in the log.
     let was_interrupted = names.iter().any(|name| name == formatting::UNFINISHED);
-    used.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
+    data_file.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
     // The root of a file system contains `lost+found`.
-    let ours = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
-    let foreign = names.into_iter().find(|name| !ours.contains(&name.as_str()));
+    let known_names = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::UNFINISHED, "lost+found"];
+    let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
     // Segments without an identity mean a damaged node, not a blank directory.
-    Ok(foreign.or(used).map_or(Contents::Blank, Contents::Foreign))
+    Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
 }
 
-/// The sorted names in a directory.
+/// The names of a directory's entries, sorted.
 fn names_in(path: &Path) -> io::Result<Vec<String>> {
     let read = || fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect();
     let mut names: Vec<String> = retry_on_shortage(read)?;

@@ -1,12 +1,12 @@
 //! The event loop that runs one node: one thread, one poll.
 //!
 //! ```text
-//! wait --> note readiness --> read links, completions, stop flag --> step the node --> wake it until nothing is due
+//! wait --> mark readiness --> read links, completions, stop flag --> step the node --> wake it until nothing is due
 //!   ^                                                                                          |
 //!   |                                                                                          v
 //!   +----------------------------------------- submit disk operations <-- send <-- queue its outputs
 //! ```
-//! The node gets all inputs that are ready before it is woken to finish the iteration, so batches grow with the load
+//! The node first gets all inputs that are ready, and is then woken to finish the iteration. So batches grow with load,
 //! and an idle node answers at once. Messages to peers are sent before the disk operations begin, so that the peers
 //! write to their disks at the same time as this node. Answers to clients are sent before the disk operations too,
 //! unless there are so many that sending them would delay the disk operations.
@@ -47,17 +47,17 @@ use std::{
 };
 
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
-const WAKES_PER_TURN: usize = 64;
+const WAKES_PER_ITERATION: usize = 64;
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers, to find out which clients
 /// read slowly. Short requests may have long answers, and one read from a socket can contain many such requests.
-const RESPONSE_BYTES_PER_TURN: usize = 1 << 20;
+const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
 /// answers takes about as long as a sync.
-const DISK_FIRST_ABOVE: usize = 64;
+const DISK_FIRST_THRESHOLD: usize = 64;
 /// How long the loop continues after the node has stopped, to send its last responses.
 const SHUTDOWN_TIMEOUT: Span = Span::millis(500);
 /// Maximum number of readiness events taken from one poll.
-const EVENTS: usize = 1024;
+const EVENTS_PER_POLL: usize = 1024;
 
 /// Why the event loop ended.
 #[derive(Debug)]
@@ -153,13 +153,13 @@ impl<S: Service> EventLoop<S> {
 
     /// Runs until the node stops, fences itself, or polling fails.
     pub(crate) fn run(&mut self) -> End {
-        let mut events = Events::with_capacity(EVENTS);
+        let mut events = Events::with_capacity(EVENTS_PER_POLL);
         self.update_members();
         loop {
             if let Err(error) = self.wait(&mut events) {
                 return End::Poll(error);
             }
-            self.note_readiness(&events);
+            self.mark_readiness(&events);
             self.collect_inputs();
             self.step_all();
             match self.perform() {
@@ -173,7 +173,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Copies the members and their addresses from the node to the links.
+    /// Passes the node's current members and their addresses to the peer links.
     #[cold]
     fn update_members(&mut self) {
         let members = self.node.addresses().into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
@@ -197,7 +197,7 @@ impl<S: Service> EventLoop<S> {
         poll(&mut self.poll, events, timeout)
     }
 
-    fn note_readiness(&mut self, events: &Events) {
+    fn mark_readiness(&mut self, events: &Events) {
         for event in events {
             match Source::of(event.token()) {
                 // Every iteration checks for disk completions and the stop flag anyway.
@@ -257,11 +257,11 @@ impl<S: Service> EventLoop<S> {
         let LoopState { inputs, out, begun, .. } = &mut self.state;
         // The clock is read only once, because all inputs had arrived by this time.
         *begun = self.clock.now();
-        let (mut seen, mut answers) = (out.len(), 0);
+        let (mut seen, mut response_bytes) = (out.len(), 0);
         let mut is_over_budget = |out: &[Output]| {
-            answers += out[seen..].iter().map(response_length).sum::<usize>();
+            response_bytes += out[seen..].iter().map(response_length).sum::<usize>();
             seen = out.len();
-            answers >= RESPONSE_BYTES_PER_TURN
+            response_bytes >= RESPONSE_BYTES_PER_ITERATION
         };
         while let Some(input) = inputs.pop_front() {
             self.node.step(self.clock.tick(), input, out);
@@ -269,7 +269,7 @@ impl<S: Service> EventLoop<S> {
                 return;
             }
         }
-        for _ in 0..WAKES_PER_TURN {
+        for _ in 0..WAKES_PER_ITERATION {
             let now = self.clock.now();
             if self.node.deadline().is_none_or(|(at, _)| at > now) {
                 return;
@@ -292,7 +292,7 @@ impl<S: Service> EventLoop<S> {
         }
         self.publish_status(now);
         self.peers.flush(now, &mut self.state.inputs);
-        if self.clients.unsent() > DISK_FIRST_ABOVE {
+        if self.clients.unsent() > DISK_FIRST_THRESHOLD {
             self.submit_operations(now);
         }
         self.clients.flush(now, &mut self.state.inputs);
@@ -311,7 +311,7 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// The report of the node, completed with the facts that only the runtime knows.
+    /// The report of the node, extended with the facts that only the runtime knows.
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
         let ClientUsage { connections, memory, refusals, certificate } = self.usage();
@@ -333,7 +333,7 @@ impl<S: Service> EventLoop<S> {
         usage
     }
 
-    /// Distributes the node's outputs to the queues of connections and disk. Returns `Some` if the node stopped or
+    /// Distributes the node's outputs to the connection and disk queues. Returns `Some` if the node stopped or
     /// fenced itself.
     fn queue_outputs(&mut self, now: Time) -> Option<End> {
         self.complete_replies(now);
@@ -409,7 +409,7 @@ impl<S: Service> EventLoop<S> {
             if poll(&mut self.poll, events, Some(until(now, deadline))).is_err() {
                 return;
             }
-            self.note_readiness(events);
+            self.mark_readiness(events);
         }
     }
 }

@@ -93,8 +93,7 @@ pub(crate) fn log_shortened_heartbeat(heartbeat: Option<Span>) {
 pub(crate) struct NoteLog {
     /// Indexed by [`Kind`].
     counts: [Counter; NAMES.len()],
-    /// One limiter for each pair of event kind and member that the event concerns. So the number of limiters is
-    /// bounded.
+    /// One limiter per event kind and affected member, so the number of limiters is bounded.
     limits: BTreeMap<(usize, Option<NodeId>), LogLimiter>,
 }
 
@@ -125,15 +124,15 @@ impl NoteLog {
         // needed.
         let count = self.counts[kind].inner();
         count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        if log_detail(note) {
+        if log_if_verbose(note) {
             return;
         }
-        let about = match note {
+        let member = match note {
             Note::Verified { peer, .. } | Note::RefusedLink { peer, .. } => Some(*peer),
             _ => None,
         };
-        let limit = self.limits.entry((kind, about)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
-        if let Some(suppressed) = limit.record(now) {
+        let limiter = self.limits.entry((kind, member)).or_insert_with(|| LogLimiter::with_burst(LOG_BURST));
+        if let Some(suppressed) = limiter.record(now) {
             if suppressed > 0 {
                 tracing::info!(note = NAMES[kind], suppressed, "lines like the next one were suppressed");
             }
@@ -144,9 +143,9 @@ impl NoteLog {
 
 /// Logs an event that is too frequent or too detailed for operators. Returns false for all other events, without
 /// logging.
-fn log_detail(note: &Note) -> bool {
+fn log_if_verbose(note: &Note) -> bool {
     match note {
-        // [`crate::disk`] logs when a disk becomes full. This event comes with every attempt to write.
+        // [`crate::disk`] logs when a disk becomes full. This event repeats at every write attempt.
         Note::DiskFull { .. }
         | Note::Ignored(_)
         | Note::PreVoteStarted { .. }

@@ -51,9 +51,9 @@ pub fn raise_file_limit(wanted: u64) -> Option<u64> {
 }
 
 fn connections_within(limits: ClientLimits, open_files: u64) -> usize {
-    let missing = usize::try_from(needed(limits).saturating_sub(open_files)).unwrap_or(usize::MAX);
+    let shortfall = usize::try_from(needed(limits).saturating_sub(open_files)).unwrap_or(usize::MAX);
     // Allow at least one connection, so that an operator can ask what is wrong.
-    limits.connections.saturating_sub(missing).max(1)
+    limits.connections.saturating_sub(shortfall).max(1)
 }
 
 #[cfg(test)]

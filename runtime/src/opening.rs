@@ -1,5 +1,5 @@
 //! Serves clients while a member starts. Reading its state may take seconds, and resolving its own name may take
-//! minutes. Health checks must see during that time that the process is alive and not ready. All other requests are
+//! minutes. Health checks must see during that time that the process is alive but not ready. All other requests are
 //! refused.
 
 use crate::{clients::Clients, source::Source};

@@ -43,12 +43,12 @@ pub(crate) struct ClientUsage {
     pub(crate) connections: Utilization,
     /// Bytes of incomplete requests and unsent responses.
     pub(crate) memory: Utilization,
-    /// The refusals at the limits of the client side, since the start.
+    /// Counts of refusals caused by the limits of the client side, since the member started.
     pub(crate) refusals: Refusals,
     pub(crate) certificate: Option<Certificate>,
 }
 
 const _: () = {
-    const fn crosses_threads<T: Send + 'static>() {}
-    crosses_threads::<(Input, ClientUsage, Output, NodeStatus)>();
+    const fn assert_send<T: Send + 'static>() {}
+    assert_send::<(Input, ClientUsage, Output, NodeStatus)>();
 };

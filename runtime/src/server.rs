@@ -83,7 +83,7 @@ pub struct ClientPorts {
     pub metrics: Option<String>,
     /// If these files are given, the `etcd` address accepts only TLS.
     pub tls: Option<TlsFiles>,
-    /// Further addresses whose host names browsers may use for this member.
+    /// Additional addresses whose host names browsers may use for this member.
     pub aliases: Vec<String>,
 }
 
@@ -173,7 +173,7 @@ impl Server {
             };
             let end = event_loop.run();
             tracing::info!(counters = event_loop.note_log.summary(), dropped = event_loop.peers.dropped(), "stopped");
-            // Release the lock only when nothing writes any more.
+            // Release the data directory's lock only after all writers have stopped.
             drop(event_loop);
             drop(directory);
             end
@@ -215,11 +215,11 @@ fn open<S: Service + Send>(
     let seed = random().map_err(system("draw a random number"))? as u64;
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
-    let mut clients = client_side(config, limits, !seed, &metrics);
-    let forgetful = config.options.journal.persistence == iosdb_core::Persistence::None;
+    let mut clients = new_client_side(config, limits, !seed, &metrics);
+    let is_unpersisted = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         machine: Machine::watch(&config.data).map_err(system("start a thread"))?,
-        durable: !forgetful && config.persistence != Persistence::None,
+        durable: !is_unpersisted && config.persistence != Persistence::None,
         peers: config.peers.clone(),
         files_wanted: open_files::needed(config.limits),
         started: clock.now(),
@@ -228,14 +228,14 @@ fn open<S: Service + Send>(
     };
     let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
         listen_while_opening(&config.clients, opening)?;
-        let sockets = bind_others(config)?;
+        let sockets = bind_peer_and_etcd(config)?;
         Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
     });
     let (node, (peers, etcd)) = opened.map_err(system("serve health checks"))??;
     if config.listen_peers.is_none() {
         host_info::check_loopback(config.node, peers.address, &config.peers, host_info.loopback.clone());
     }
-    if forgetful {
+    if is_unpersisted {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
     let listener = peers.listen(UNENCRYPTED)?;
@@ -263,7 +263,7 @@ fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
 }
 
 /// The client side of a member, without listeners.
-fn client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metrics: &Registry) -> Clients {
+fn new_client_side(config: &ServerConfig, limits: ClientLimits, seed: u64, metrics: &Registry) -> Clients {
     let ClientPorts { client, http, etcd, tls, aliases, .. } = &config.clients;
     let announced = config.options.addresses.values().flat_map(Addresses::iter);
     let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
@@ -287,9 +287,9 @@ fn listen_while_opening(ports: &ClientPorts, opening: &Opening<'_>) -> Result<()
     Ok(())
 }
 
-/// Binds the sockets for peers and for the `etcd` address. They listen only when the node is open: clients of etcd send
-/// calls to every address that accepts their connection.
-fn bind_others(config: &ServerConfig) -> Result<(BoundSocket, Option<BoundSocket>), ServerError> {
+/// Binds the sockets for peers and for the `etcd` address. They listen only once the node is open, because etcd
+/// clients send calls to every address that accepts their connection.
+fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<BoundSocket>), ServerError> {
     let announced = config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?;
     let peers = Listener::bind(config.listen_peers.as_ref().unwrap_or(announced), "peers")?;
     let etcd = config.clients.etcd.as_ref().map(|etcd| Listener::bind(etcd, "clients of etcd")).transpose()?;
@@ -306,20 +306,21 @@ fn watch_certificates(config: &ServerConfig) -> Result<Option<Certificates>, Ser
     let address = config.options.addresses.get(&config.node).and_then(|addresses| addresses.etcd.as_deref());
     let certificates = Certificates::watch(files.clone(), address).map_err(ServerError::Tls)?;
     let peers = config.listen_peers.as_ref().or(config.peers.get(&config.node));
-    let open: Vec<&str> = [Some(client), peers, http.as_ref()].into_iter().flatten().map(String::as_str).collect();
+    let unprotected: Vec<&str> =
+        [Some(client), peers, http.as_ref()].into_iter().flatten().map(String::as_str).collect();
     tracing::warn!(
-        open = %open.join(","),
+        open = %unprotected.join(","),
         "TLS protects only the `etcd` address: anyone who reaches one of these other addresses can read and write all \
          data without a certificate. Close them to other hosts with a firewall"
     );
     Ok(Some(certificates))
 }
 
-/// Runs `work`, which has to be done before a server can start. Meanwhile health checks report that the member is alive
-/// and not ready, so that an orchestrator does not kill it.
+/// Runs `work`, which must finish before a server can start. Meanwhile health checks report that the member is alive
+/// but not ready, so that an orchestrator does not kill it.
 pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
-    let mut clients = client_side(config, open_files::fit(config.limits), 0, &Registry::default());
+    let mut clients = new_client_side(config, open_files::fit(config.limits), 0, &Registry::default());
     let work = |opening: &Opening<'_>| listen_while_opening(&config.clients, opening).map(|()| work());
     Ok(opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system("serve health checks"))??)
 }
@@ -342,11 +343,11 @@ fn open_node<S: Service>(
     if let Some(warning) = clock_warning(node.origin()) {
         tracing::warn!("{warning}");
     }
-    let has_settings = |other: &Configuration| {
+    let matches_config_file = |other: &Configuration| {
         let members = other.members().to_vec();
         *other.draft() == ConfigurationDraft { members, ..config.configuration.draft().clone() }
     };
-    if !has_settings(&genesis) && !has_settings(node.configuration()) {
+    if !matches_config_file(&genesis) && !matches_config_file(node.configuration()) {
         tracing::warn!(
             "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and \
              change them with `ios cluster set`"
@@ -363,8 +364,8 @@ pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Resul
     perform(&directory, None, journal::format(node, nonce, configuration))
 }
 
-/// Like [`format()`], for a disk that joins the running cluster with this roster. `configured` must name the same
-/// application.
+/// Like [`format()`], for a disk that joins the running cluster with this roster. `configured` must specify the same
+/// application as that cluster.
 pub fn format_to_join(
     data: &Path,
     node: NodeId,
@@ -400,8 +401,8 @@ pub fn restore<S: Service>(
 ) -> Result<Origin, ServerError> {
     let random = random().map_err(system("draw a random number"))? as u64;
     let restoration = Restoration::new(node, configuration, state, leases, random);
-    let no_room = || io::Error::other("its revision is too high to count on");
-    let restoration = restoration.ok_or_else(no_room).map_err(system("restore this backup"))?;
+    let revision_overflow = || io::Error::other("its revision is too high to count on");
+    let restoration = restoration.ok_or_else(revision_overflow).map_err(system("restore this backup"))?;
     let origin = restoration.state().origin();
     let genesis = restoration.identity().expect("it has not ended").genesis;
     let directory = Directory::make(data, node, genesis).map_err(ServerError::Directory)?;
@@ -410,7 +411,7 @@ pub fn restore<S: Service>(
     perform(&directory, Some(&files), restoration).map(|()| origin)
 }
 
-/// A warning if a restored cluster could not take its first revision from the clock of this machine.
+/// Returns a warning if this machine's clock is unsuitable for deriving the first revision of a restored cluster.
 pub fn clock_warning(origin: Origin) -> Option<String> {
     let (Origin::Waiting { highest }, now) = (origin, unix_ns()) else { return None };
     clock_number(highest, now).is_none().then(|| {
@@ -431,16 +432,16 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
     perform(&directory, None, action)
 }
 
-/// Runs `write`, which formats or changes a data directory. If root writes in the directory of another user, that user
-/// becomes the owner of the files, even after a failure. Returns that user, if there is one.
+/// Runs `write`, which formats or changes a data directory. If root writes to another user's directory, that user
+/// becomes the owner of the files, even if `write` fails. Returns that user, if there is one.
 pub fn write_for_owner(
     data: &Path,
     write: impl FnOnce() -> Result<(), ServerError>,
 ) -> Result<Option<Owner>, ServerError> {
     let owner = Owner::other_than_root(data);
     let written = write();
-    let given = owner.map_or(Ok(()), |owner| owner.chown_directory(data)).map_err(ServerError::Directory);
-    written.and(given).map(|()| owner)
+    let chowned = owner.map_or(Ok(()), |owner| owner.chown_directory(data)).map_err(ServerError::Directory);
+    written.and(chowned).map(|()| owner)
 }
 
 /// Performs the operations that format a directory. `files` is needed only to restore a backup, which also writes a

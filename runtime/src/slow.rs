@@ -1,10 +1,10 @@
-//! The slow-request log line: how long requests took, which phase took longest, and who sent the first of the requests.
+//! The slow-request log line: how long requests took, which phase took longest, and who sent the first of them.
 //!
 //! | phase | what the time went into |
 //! | --- | --- |
 //! | `queue` | waiting for a log index: too many requests at once, or the window is full |
 //! | `sync` | the leader's own disk |
-//! | `consensus` | from then on, until a quorum had stored it: other members' disks, or the network |
+//! | `consensus` | from the sync until a quorum had stored the batch: other members' disks, or the network |
 //! | `apply` | executing requests, and all other computation of the node |
 //!
 //! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited and report
@@ -43,11 +43,11 @@ impl Phases {
     fn log(&self, requests: u32, caller: &Caller, index: Index, suppressed: u64) {
         tracing::warn!(
             phase = self.longest_phase(),
-            took_us = us(self.total()),
-            queue_us = us(self.queue),
-            sync_us = us(self.sync),
-            consensus_us = us(self.consensus),
-            apply_us = us(self.apply),
+            took_us = micros(self.total()),
+            queue_us = micros(self.queue),
+            sync_us = micros(self.sync),
+            consensus_us = micros(self.consensus),
+            apply_us = micros(self.apply),
             requests,
             %caller,
             %index,
@@ -57,7 +57,7 @@ impl Phases {
     }
 }
 
-fn us(length: Span) -> u64 {
+fn micros(length: Span) -> u64 {
     length.0 / 1000
 }
 
@@ -66,26 +66,26 @@ impl SlowLog {
         Self { threshold, limiter: LogLimiter::default() }
     }
 
-    /// Logs slow requests that the node reported. The node computed from `begun` until `now`, and that time counts as
-    /// their `apply` phase.
-    pub(crate) fn log_requests(&mut self, begun: Time, now: Time, note: &Note) {
+    /// Logs slow requests that the node reported. The node computed from `started_at` until `now`, and that time counts
+    /// as their `apply` phase.
+    pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &Note) {
         if let Note::Slow { index, requests, ref caller, queue, sync, consensus } = *note {
-            let phases = Phases { queue, sync, consensus, apply: now.since(begun) };
+            let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
             if let Some(suppressed) = self.limiter.record(now) {
                 phases.log(requests, caller, index, suppressed);
             }
         }
     }
 
-    /// Logs a slow step: the node computed from `begun` until `now`, and every request that arrived meanwhile had to
-    /// wait.
-    pub(crate) fn log_step(&mut self, begun: Time, now: Time) {
-        let apply = now.since(begun);
+    /// Logs a slow step: the node computed from `started_at` until `now`, and every request that arrived meanwhile had
+    /// to wait.
+    pub(crate) fn log_step(&mut self, started_at: Time, now: Time) {
+        let apply = now.since(started_at);
         if apply >= self.threshold
             && self.threshold > Span::ZERO
             && let Some(suppressed) = self.limiter.record(now)
         {
-            tracing::warn!(phase = "apply", took_us = us(apply), suppressed, "slow requests");
+            tracing::warn!(phase = "apply", took_us = micros(apply), suppressed, "slow requests");
         }
     }
 }

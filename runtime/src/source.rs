@@ -10,7 +10,7 @@ pub(crate) enum Source {
     Waker,
     Timer,
     PeerListener,
-    /// Any of the addresses for clients.
+    /// Any of the listeners for client connections.
     ClientListener,
     Peer(u64),
     Client(ConnectionId),

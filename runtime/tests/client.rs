@@ -23,11 +23,11 @@ struct SingleMember {
 
 impl SingleMember {
     fn start() -> Self {
-        Self::start_as(BTreeMap::new())
+        Self::start_announcing(BTreeMap::new())
     }
 
     /// Starts a member that announces these client addresses.
-    fn start_as(client_addresses: BTreeMap<NodeId, String>) -> Self {
+    fn start_announcing(client_addresses: BTreeMap<NodeId, String>) -> Self {
         let announced = |(id, client)| (id, Addresses { client: Some(client), ..Addresses::default() });
         let addresses = client_addresses.into_iter().map(announced).collect();
         let root = tempfile::tempdir().unwrap();
@@ -71,7 +71,7 @@ fn count() -> Bytes {
 }
 
 /// The number of keys, and how many revisions had been written when they were counted.
-fn counted(outcome: Outcome) -> (u64, u64) {
+fn keys_and_revisions(outcome: Outcome) -> (u64, u64) {
     let Outcome::Done { revision, reply } = outcome else { panic!("{outcome:?}") };
     let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
     let [iosdb_store::OperationReply::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
@@ -79,7 +79,7 @@ fn counted(outcome: Outcome) -> (u64, u64) {
     (found.count, revision.0 - 1)
 }
 
-fn finish(driver: &mut Driver, operations: usize) -> Vec<Completion> {
+fn await_completions(driver: &mut Driver, operations: usize) -> Vec<Completion> {
     let mut all = Vec::new();
     while all.len() < operations {
         driver.turn(None).unwrap();
@@ -90,32 +90,32 @@ fn finish(driver: &mut Driver, operations: usize) -> Vec<Completion> {
 
 #[test]
 fn many_operations_of_many_sessions_on_two_connections_are_each_done_once() {
-    let alone = SingleMember::start();
+    let member = SingleMember::start();
     let options = DriverOptions { sessions: 7, connections: 2, client: ClientOptions::default() };
-    let mut driver = Driver::new(std::slice::from_ref(&alone.address), options).unwrap();
+    let mut driver = Driver::new(std::slice::from_ref(&member.address), options).unwrap();
     let deadline = driver.now() + TIMEOUT;
     let mut submitted: Vec<OperationId> =
         (0..1000).map(|key| driver.submit(Access::Write, put(key), deadline)).collect();
     submitted.extend((0..100).map(|_| driver.submit(Access::Read, count(), deadline)));
-    let mut completions = finish(&mut driver, submitted.len());
+    let mut completions = await_completions(&mut driver, submitted.len());
     assert_eq!(driver.connections(), 2);
     completions.sort_by_key(|completion| completion.operation);
     assert!(completions.iter().all(|completion| matches!(completion.outcome, Outcome::Done { .. })), "{completions:?}");
     assert_eq!(completions.iter().map(|completion| completion.operation).collect::<Vec<_>>(), submitted);
 
     driver.submit(Access::Read, count(), deadline);
-    let last = finish(&mut driver, 1).remove(0);
-    let (keys, revision) = counted(last.outcome);
-    assert_eq!((keys, revision), (1000, 1000), "a put done twice has two revisions");
+    let last = await_completions(&mut driver, 1).remove(0);
+    let (keys, revision) = keys_and_revisions(last.outcome);
+    assert_eq!((keys, revision), (1000, 1000), "a put executed twice would create an extra revision");
     driver.close(deadline).unwrap();
     assert_eq!(driver.connections(), 0);
 }
 
 #[test]
 fn many_threads_share_a_store_with_a_low_limit_on_concurrent_calls() {
-    let alone = SingleMember::start();
+    let member = SingleMember::start();
     let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
-    let store = iosdb_client::Store::with_options([&alone.address], TIMEOUT.into(), options).unwrap();
+    let store = iosdb_client::Store::with_options([&member.address], TIMEOUT.into(), options).unwrap();
     std::thread::scope(|scope| {
         for _ in 0..16 {
             scope.spawn(|| (0..10).for_each(|_| _ = store.increment("n", 1).unwrap()));
@@ -129,19 +129,19 @@ fn many_threads_share_a_store_with_a_low_limit_on_concurrent_calls() {
 fn an_unresolvable_name_does_not_affect_other_addresses() {
     // Other machines know the member by that name, but this one does not.
     let unresolvable = "gone.invalid:7200".to_owned();
-    let alone = SingleMember::start_as(BTreeMap::from([(NodeId(0), unresolvable.clone())]));
-    let addresses = [unresolvable, alone.address.clone()];
+    let member = SingleMember::start_announcing(BTreeMap::from([(NodeId(0), unresolvable.clone())]));
+    let addresses = [unresolvable, member.address.clone()];
     let mut client = Driver::new(&addresses, DriverOptions::default()).unwrap();
     assert!(matches!(client.call(Access::Write, put(1), TIMEOUT).unwrap(), Outcome::Done { .. }));
 }
 
 #[test]
 fn a_turn_ends_on_time() {
-    let alone = SingleMember::start();
-    let mut driver = Driver::new(std::slice::from_ref(&alone.address), DriverOptions::default()).unwrap();
+    let member = SingleMember::start();
+    let mut driver = Driver::new(std::slice::from_ref(&member.address), DriverOptions::default()).unwrap();
     let until = driver.now() + Span::micros(300);
     driver.turn(Some(until)).unwrap();
-    assert!(driver.now() >= until, "not before it");
+    assert!(driver.now() >= until, "the turn must not end early");
     // No upper limit is checked, because the turn may end late on a busy machine.
     driver.turn(Some(until)).unwrap();
 }

@@ -24,10 +24,10 @@ pub struct CheckArgs {
     #[command(flatten)]
     seed: SeedArgs,
     /// The file format: jepsen, edn or json [default: detected]
-    #[arg(long, value_parser = format, conflicts_with = "seed")]
+    #[arg(long, value_parser = parse_format, conflicts_with = "seed")]
     format: Option<Format>,
     /// The data model: register, kv, kv-append, lock or transactions [default: detected]
-    #[arg(long, value_parser = model, conflicts_with = "seed")]
+    #[arg(long, value_parser = parse_model, conflicts_with = "seed")]
     model: Option<Model>,
     /// Print one JSON object per file
     #[arg(long, conflicts_with = "seed")]
@@ -60,14 +60,14 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<Checked, String> 
     }
     let mut checked = Checked::default();
     for (file, (history, model)) in args.files.iter().zip(&histories) {
-        let (verdict, micros) = timed(history);
+        let (verdict, micros) = decide_timed(history);
         checked.illegal += usize::from(matches!(verdict, Verdict::Illegal(_)));
         checked.undecided += usize::from(matches!(verdict, Verdict::Unknown { .. }));
         let name = file.display().to_string();
         print(&if args.json {
-            json(&name, *model, history, &verdict, micros)
+            json_report(&name, *model, history, &verdict, micros)
         } else {
-            text(&name, *model, history, &verdict, micros)
+            text_report(&name, *model, history, &verdict, micros)
         });
     }
     Ok(checked)
@@ -92,7 +92,7 @@ fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<Checked, String> 
 }
 
 #[expect(clippy::disallowed_types, reason = "how long a verdict took is real time; no verdict depends on it")]
-fn timed(history: &History) -> (Verdict, u128) {
+fn decide_timed(history: &History) -> (Verdict, u128) {
     let began = std::time::Instant::now();
     let verdict = decide(history);
     let micros = began.elapsed().as_micros();
@@ -103,23 +103,23 @@ fn timed(history: &History) -> (Verdict, u128) {
     }
 }
 
-fn text(name: &str, model: Model, history: &History, verdict: &Verdict, micros: u128) -> String {
+fn text_report(name: &str, model: Model, history: &History, verdict: &Verdict, micros: u128) -> String {
     let operations = history.operations().len();
-    let about = format!("{}, {operations} operations", model.name());
+    let summary = format!("{}, {operations} operations", model.name());
     match verdict {
-        Verdict::Ok { layer, .. } => format!("{name}: ok ({about}, {layer}, {micros} us)\n"),
-        Verdict::Unknown { why } => format!("{name}: undecided ({about}, {micros} us): {why}\n"),
+        Verdict::Ok { layer, .. } => format!("{name}: ok ({summary}, {layer}, {micros} us)\n"),
+        Verdict::Unknown { why } => format!("{name}: undecided ({summary}, {micros} us): {why}\n"),
         Verdict::Illegal(illegal) => {
             let picture = picture::draw(history, &illegal.operations);
             let picture: String = picture.lines().map(|line| format!("    {line}\n")).collect();
             let layer = illegal.layer;
             let reason = illegal.describe(history).replace('\n', "\n  ");
-            format!("{name}: illegal ({about}, {layer}, {micros} us)\n  {reason}\n{picture}")
+            format!("{name}: illegal ({summary}, {layer}, {micros} us)\n  {reason}\n{picture}")
         }
     }
 }
 
-fn json(name: &str, model: Model, history: &History, verdict: &Verdict, micros: u128) -> String {
+fn json_report(name: &str, model: Model, history: &History, verdict: &Verdict, micros: u128) -> String {
     let mut object = serde_json::json!({
         "file": name,
         "model": model.name(),
@@ -145,12 +145,12 @@ fn json(name: &str, model: Model, history: &History, verdict: &Verdict, micros: 
     format!("{object}\n")
 }
 
-fn format(text: &str) -> Result<Format, String> {
+fn parse_format(text: &str) -> Result<Format, String> {
     let found = Format::ALL.into_iter().find(|format| format.name() == text);
     found.ok_or_else(|| format!("formats are {}", Format::ALL.map(Format::name).join(", ")))
 }
 
-fn model(text: &str) -> Result<Model, String> {
+fn parse_model(text: &str) -> Result<Model, String> {
     let found = Model::ALL.into_iter().find(|model| model.name() == text);
     found.ok_or_else(|| format!("models are {}", Model::ALL.map(Model::name).join(", ")))
 }

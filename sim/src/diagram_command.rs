@@ -24,10 +24,10 @@ pub struct DiagramArgs {
     #[arg(short, long, value_name = "OUT.html")]
     output: Option<PathBuf>,
     /// Hide everything that ended before this time of the run, for example 600ms
-    #[arg(long, value_name = "TIME", value_parser = time, default_value = "0s")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0s")]
     from: u64,
     /// Hide everything that began after this time of the run
-    #[arg(long, value_name = "TIME", value_parser = time)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to: Option<u64>,
     /// Show at most the last N events
     #[arg(long, value_name = "N", default_value_t = SHOWN_MAX,
@@ -75,6 +75,6 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
     Ok(format!("{name}: {verdict}\n  diagram saved as {output}\n{left_out}"))
 }
 
-fn time(text: &str) -> Result<u64, String> {
+fn parse_time(text: &str) -> Result<u64, String> {
     iosdb_core::units::duration(text).map(|span: Span| span.0).map_err(|error| error.to_string())
 }

@@ -27,12 +27,12 @@ pub fn endurance(args: &EnduranceArgs) -> (String, bool) {
 
 /// The resource usage of this process; only available on Linux.
 fn usage() -> Usage {
-    let word = |file: &str, position: usize| -> Option<u64> {
+    let read_field = |file: &str, position: usize| -> Option<u64> {
         std::fs::read_to_string(file).ok()?.split_whitespace().nth(position)?.parse().ok()
     };
-    let pages = word("/proc/self/statm", 1);
-    Usage { processor: word("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE) }
+    let pages = read_field("/proc/self/statm", 1);
+    Usage { processor: read_field("/proc/self/schedstat", 0), memory: pages.map(|pages| pages * PAGE_BYTES) }
 }
 
 /// The page size in bytes, assumed for every machine that runs this. `statm` counts in pages.
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;

@@ -127,10 +127,10 @@ fn replay(file: &PathBuf) -> Result<u8, String> {
         print(&format!("{time:>6} {event}\n"));
     }
     let oracle = finding.as_ref().map(|(_, (oracle, _))| *oracle);
-    let expected = match trail.scenario.expect {
+    let as_expected = match trail.scenario.expect {
         Expect::Ok => oracle.is_none(),
         Expect::Violation(expected) => oracle == Some(expected),
     };
-    print(&format!("{name}: {}\n", if expected { "as expected" } else { "not as expected" }));
-    Ok(if expected { EXIT_OK } else { EXIT_VIOLATION })
+    print(&format!("{name}: {}\n", if as_expected { "as expected" } else { "not as expected" }));
+    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }

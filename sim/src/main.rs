@@ -190,7 +190,7 @@ fn read(file: &Path) -> Result<Scenario, String> {
 }
 
 fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
-    // All files are read first, so that a misspelt name is reported before minutes of running.
+    // All files are read first, so that a misspelt name is reported at once, not after minutes of running.
     let scenarios: Vec<(String, Scenario)> = match files {
         [] => vec![seed.load(None)?],
         files => files.iter().map(|file| seed.load(Some(file))).collect::<Result<_, _>>()?,
@@ -198,8 +198,8 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
     let mut code = EXIT_OK;
     for (name, scenario) in scenarios {
         let outcome = run_caught(&mut world::run, &scenario);
-        let idle = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
-        let mismatch = against_expectation(&scenario, &outcome).or_else(idle);
+        let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
+        let mismatch = against_expectation(&scenario, &outcome).or_else(ineffective_line);
         let verdict = mismatch.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
         if let (Some(violation), None) = (&outcome.violation, &mismatch) {
@@ -234,7 +234,7 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
     })
 }
 
-/// Lines of events are truncated at this many characters, because an event can contain a whole segment of zeros.
+/// A printed event is truncated at this many characters, because an event can contain a whole segment of zeros.
 const EVENT_WIDTH: usize = 300;
 
 /// Prints the story, or every event followed by the report.
@@ -266,9 +266,9 @@ fn reports(files: &[PathBuf]) -> Result<Vec<Summary>, String> {
 }
 
 fn merge(files: &[PathBuf]) -> Result<u8, String> {
-    let whole = Summary::merge(reports(files)?)?;
-    print(&json(&whole));
-    Ok(if whole.violations.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
+    let merged = Summary::merge(reports(files)?)?;
+    print(&json(&merged));
+    Ok(if merged.violations.is_empty() { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn covers(files: &[PathBuf]) -> Result<u8, String> {

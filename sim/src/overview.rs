@@ -61,9 +61,9 @@ const PROPERTIES: [(Oracle, &str); 4] = [
 /// plain `sim`, without a subcommand.
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, own_arguments: &str) -> String {
     let list = |items: &[CounterGroup], none: &str| {
-        let phrases = items.iter().filter_map(|(counters, one, many)| {
+        let phrases = items.iter().filter_map(|(counters, singular, plural)| {
             let count = counters.iter().map(|counter| outcome.counters.get(*counter)).sum();
-            (count > 0).then(|| counted(count, one, many))
+            (count > 0).then(|| counted(count, singular, plural))
         });
         Some(phrases.collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty()).unwrap_or_else(|| none.to_owned())
     };
@@ -81,8 +81,9 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         .map(|(part, list)| format!("{part}: {list}"))
         .collect();
     if faults.is_empty() {
-        let has_others = outcome.counters.iter().any(|(it, count)| it.kind() == CounterKind::Fault && count > 0);
-        faults.push(if has_others { "only minor ones, which -v lists" } else { "none" }.to_owned());
+        let has_minor_faults =
+            outcome.counters.iter().any(|(counter, count)| counter.kind() == CounterKind::Fault && count > 0);
+        faults.push(if has_minor_faults { "only minor ones, which -v lists" } else { "none" }.to_owned());
     }
     let mut section = |title: &str, rows: &[String]| {
         let titles = [title].into_iter().chain(std::iter::repeat(""));
@@ -92,24 +93,24 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
     section("cluster", &[list(CLUSTER, "no leader was elected")]);
     let operations = counted(outcome.operations, "operation", "operations");
     section("clients", &[format!("{operations}: {}", list(CLIENTS, "none has ended"))]);
-    section("checked", &checked(outcome));
+    section("checked", &describe_checks(outcome));
     let verdict = outcome.violation.as_ref().map_or("ok".to_owned(), |violation| format!("VIOLATION of {violation}"));
     section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
-    let last = match outcome.violation {
+    let last_hint = match outcome.violation {
         Some(_) => (format!("sim shrink {arguments}"), "removes all that the failure does not need"),
         None => (format!("sim {own_arguments} -v"), "lists every fault and counter"),
     };
     let next = [
         (format!("sim explain {arguments}"), "tells the run step by step"),
         (format!("sim diagram {arguments}"), "draws it as a web page"),
-        last,
+        last_hint,
     ];
     let width = next.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
     section("next", &next.map(|(command, effect)| format!("{command:<width$}  # {effect}")));
     lines.join("\n") + "\n"
 }
 
-fn checked(outcome: &Outcome) -> Vec<String> {
+fn describe_checks(outcome: &Outcome) -> Vec<String> {
     let properties = outcome.checks.iter().filter(|(_, count)| *count > 0).count() as u64;
     let (checks, properties) =
         (counted(outcome.checks.total(), "check", "checks"), counted(properties, "property", "properties"));
@@ -120,6 +121,6 @@ fn checked(outcome: &Outcome) -> Vec<String> {
     if named.is_empty() { vec![total] } else { vec![format!("{total}, among them whether"), named.join(", ")] }
 }
 
-fn counted(count: u64, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
+fn counted(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }

@@ -27,7 +27,7 @@ pub struct PlantedArgs {
     #[arg(long, value_name = "N", requires = "by")]
     sample: Option<usize>,
     /// The key of the selection in hexadecimal, for example a commit hash
-    #[arg(long, value_name = "HEX", value_parser = key, requires = "sample")]
+    #[arg(long, value_name = "HEX", value_parser = parse_key, requires = "sample")]
     by: Option<u64>,
     /// Write the table to this file instead of standard output; rows of bugs that are not run stay unchanged
     #[arg(long, value_name = "FILE")]
@@ -66,15 +66,15 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
 
 /// Runs the exploration for each spec. Returns whether every bug was found and no harmless change caused a violation.
 fn explore(bench: &Bench, root: &Path, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
-    let mut all = true;
+    let mut all_passed = true;
     for spec in specs {
         let found = bench.explore(root, spec)?;
-        all &= found.is_some() != spec.harmless;
+        all_passed &= found.is_some() != spec.harmless;
         let text =
             found.map_or("nothing found".to_string(), |(oracle, steps)| format!("{oracle}, {}", steps.display()));
         print(&format!("{}: {text}\n", spec.name));
     }
-    Ok(all)
+    Ok(all_passed)
 }
 
 /// Runs all specs. An error in one spec does not stop the others. The table is updated after each bug, because running
@@ -101,8 +101,8 @@ fn run(args: &PlantedArgs, bench: &Bench, root: &Path, specs: &[Spec]) -> Result
 fn update_row(args: &PlantedArgs, trial: &Trial) -> Result<(), String> {
     let Some(file) = &args.table else { return Ok(()) };
     let exists = |name: &str| args.dir.join(format!("{name}.toml")).is_file();
-    let before = std::fs::read_to_string(file).unwrap_or_default();
-    let page = planted::page(std::slice::from_ref(trial), &before, exists);
+    let old_page = std::fs::read_to_string(file).unwrap_or_default();
+    let page = planted::page(std::slice::from_ref(trial), &old_page, exists);
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
@@ -114,7 +114,7 @@ fn cargo() -> PathBuf {
 }
 
 /// Parses a hexadecimal selection key. Only the first 16 digits of a hash are used.
-fn key(text: &str) -> Result<u64, String> {
+fn parse_key(text: &str) -> Result<u64, String> {
     let digits = text.get(..text.len().min(16)).unwrap_or(text);
     u64::from_str_radix(digits, 16).map_err(|_| format!("{text:?} is not a hexadecimal number"))
 }

@@ -17,9 +17,9 @@ use std::{
 /// The report of one run: faults, events, checks, and the verdict.
 pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
     let mut text = String::new();
-    head(&mut text, name, scenario).expect("writing to a string cannot fail");
+    write_header(&mut text, name, scenario).expect("writing to a string cannot fail");
     for (position, line) in scenario.plan.iter().enumerate() {
-        // The plan holds only explicit lines, not the generated workload, so every line that did not act is reported.
+        // The plan holds only explicit lines, not the generated workload, so every line without effect is reported.
         let mark = if outcome.fired.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {line}").expect("writing to a string cannot fail");
     }
@@ -27,7 +27,7 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         let mark = if outcome.used.get(position).copied().unwrap_or(false) { "did " } else { "not " };
         writeln!(text, "  {mark} {entry}").expect("writing to a string cannot fail");
     }
-    counts(&mut text, outcome, false).expect("writing to a string cannot fail");
+    write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
     let verdict = match &outcome.violation {
         None => "ok".to_string(),
         Some(violation) => format!("VIOLATION of {violation}"),
@@ -38,14 +38,14 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         outcome.events,
         outcome.operations,
         outcome.checks.total(),
-        rounded(outcome.ended.0),
+        format_seconds(outcome.ended.0),
         outcome.digest,
     )
     .expect("writing to a string cannot fail");
     text
 }
 
-fn head(text: &mut String, name: &str, scenario: &Scenario) -> fmt::Result {
+fn write_header(text: &mut String, name: &str, scenario: &Scenario) -> fmt::Result {
     let cluster = &scenario.cluster;
     writeln!(
         text,
@@ -62,28 +62,28 @@ fn head(text: &mut String, name: &str, scenario: &Scenario) -> fmt::Result {
 }
 
 /// Formats nanoseconds as seconds with millisecond precision.
-fn rounded(nanos: u64) -> String {
+fn format_seconds(nanos: u64) -> String {
     format!("{}.{:03} s", nanos / 1_000_000_000, nanos / 1_000_000 % 1000)
 }
 
-fn counts(text: &mut String, outcome: &Outcome, zeros: bool) -> fmt::Result {
+fn write_counts(text: &mut String, outcome: &Outcome, show_zeros: bool) -> fmt::Result {
     let Outcome { counters, sent, checks, .. } = outcome;
     for (kind, title) in
         [(CounterKind::Fault, "injected"), (CounterKind::Protocol, "happened"), (CounterKind::Client, "clients")]
     {
-        let of_kind = counters.iter().filter(|(counter, count)| counter.kind() == kind && (zeros || *count > 0));
-        columns(text, title, of_kind.map(|(counter, count)| (counter.name(), count)))?;
+        let of_kind = counters.iter().filter(|(counter, count)| counter.kind() == kind && (show_zeros || *count > 0));
+        write_columns(text, title, of_kind.map(|(counter, count)| (counter.name(), count)))?;
     }
-    columns(text, "sent", sent.iter().filter(|(_, count)| zeros || *count > 0))?;
-    columns(
+    write_columns(text, "sent", sent.iter().filter(|(_, count)| show_zeros || *count > 0))?;
+    write_columns(
         text,
         "checks",
-        checks.iter().filter(|(_, count)| zeros || *count > 0).map(|(oracle, n)| (oracle.name(), n)),
+        checks.iter().filter(|(_, count)| show_zeros || *count > 0).map(|(oracle, n)| (oracle.name(), n)),
     )
 }
 
-/// Prints three pairs of name and number per line.
-fn columns<'a>(text: &mut String, title: &str, pairs: impl Iterator<Item = (&'a str, u64)>) -> fmt::Result {
+/// Writes the names with their counts, three to a line.
+fn write_columns<'a>(text: &mut String, title: &str, pairs: impl Iterator<Item = (&'a str, u64)>) -> fmt::Result {
     let cells: Vec<String> = pairs.map(|(name, count)| format!("{name:<24}{count:>9}")).collect();
     if cells.is_empty() {
         return writeln!(text, "{title:<9} nothing");
@@ -189,10 +189,10 @@ impl Summary {
         for part in parts {
             whole.join(part)?;
         }
-        let (mut shards, of) = shards(&whole.shard)?;
+        let (mut shards, of) = parse_shards(&whole.shard)?;
         shards.sort_unstable();
-        if let Some(twice) = shards.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("shard {}/{of} is given twice", twice[0]));
+        if let Some(duplicate) = shards.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("shard {}/{of} is given twice", duplicate[0]));
         }
         whole.shard = if shards.len() as u64 == of {
             "0/1".into()
@@ -209,7 +209,7 @@ impl Summary {
         if self.seeds != other.seeds {
             return Err(format!("seeds {} and {} are different campaigns", self.seeds, other.seeds));
         }
-        let ((mine, of), (theirs, others_of)) = (shards(&self.shard)?, shards(&other.shard)?);
+        let ((mine, of), (theirs, others_of)) = (parse_shards(&self.shard)?, parse_shards(&other.shard)?);
         if of != others_of {
             return Err(format!("shards {} and {} divide the seeds differently", self.shard, other.shard));
         }
@@ -230,7 +230,7 @@ impl Summary {
                 *mine.entry(name.clone()).or_default() += count;
             }
         }
-        self.digest = format!("{:016x}", digest(&self.digest)?.wrapping_add(digest(&other.digest)?));
+        self.digest = format!("{:016x}", parse_digest(&self.digest)?.wrapping_add(parse_digest(&other.digest)?));
         Ok(())
     }
 
@@ -243,7 +243,7 @@ impl Summary {
         );
         let mut table = |title: &str, names: &mut dyn Iterator<Item = (&'static str, String)>| {
             let pairs: Vec<_> = names.map(|(name, key)| (name, count(&key))).collect();
-            columns(&mut text, title, pairs.into_iter()).expect("writing to a string cannot fail");
+            write_columns(&mut text, title, pairs.into_iter()).expect("writing to a string cannot fail");
         };
         for (kind, title) in
             [(CounterKind::Fault, "injected"), (CounterKind::Protocol, "happened"), (CounterKind::Client, "clients")]
@@ -285,11 +285,11 @@ fn rate(count: u64, seconds: f64) -> f64 {
     if seconds > 0.0 { (count as f64 / seconds).round() } else { 0.0 }
 }
 
-fn digest(text: &str) -> Result<u64, String> {
+fn parse_digest(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, 16).map_err(|_| format!("\"{text}\" is not a digest"))
 }
 
-fn shards(text: &str) -> Result<(Vec<u64>, u64), String> {
+fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
     let parsed = text.split_once('/').and_then(|(indexes, of)| {
         let indexes: Option<Vec<u64>> = indexes.split('+').map(|index| index.parse().ok()).collect();
         Some((indexes?, of.parse().ok()?))
@@ -299,13 +299,13 @@ fn shards(text: &str) -> Result<(Vec<u64>, u64), String> {
 
 /// The coverage goals and counters that none of these reports has reached, with their descriptions.
 pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
-    let met = |name: &str| {
-        let of = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
-        reports.iter().any(|report| of(report).is_some_and(|count| count > 0))
+    let is_reached = |name: &str| {
+        let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
+        reports.iter().any(|report| count_in(report).is_some_and(|count| count > 0))
     };
     let counters = Counter::ALL.iter().filter(|counter| counter.is_wanted());
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
-    coverage::all().chain(counters).filter(|(name, _)| !met(name)).collect()
+    coverage::all().chain(counters).filter(|(name, _)| !is_reached(name)).collect()
 }
 
 #[cfg(test)]
@@ -360,10 +360,10 @@ mod tests {
         assert_eq!((joined.shard.as_str(), &joined.counters), ("0/1", &whole.counters));
         assert_eq!(joined.violations.iter().map(|violation| violation.seed).collect::<Vec<_>>(), [0, 1, 2]);
 
-        let some = Summary::merge(parts[..2].to_vec()).unwrap();
-        assert_eq!(some.shard, "0+2/3");
-        assert_eq!(Summary::merge(vec![some.clone(), parts[2].clone()]), Ok(joined));
-        assert!(Summary::merge(vec![some, parts[0].clone()]).unwrap_err().contains("shard 2/3 is given twice"));
+        let partial = Summary::merge(parts[..2].to_vec()).unwrap();
+        assert_eq!(partial.shard, "0+2/3");
+        assert_eq!(Summary::merge(vec![partial.clone(), parts[2].clone()]), Ok(joined));
+        assert!(Summary::merge(vec![partial, parts[0].clone()]).unwrap_err().contains("shard 2/3 is given twice"));
         assert!(Summary::merge(vec![whole.clone(), parts[0].clone()]).unwrap_err().contains("divide"));
         let other = Summary { seeds: "0..8".into(), ..whole.clone() };
         assert!(Summary::merge(vec![whole, other]).unwrap_err().contains("different campaigns"));

@@ -33,9 +33,9 @@ use std::{
 };
 
 /// Maximum number of failures printed on standard error. The report contains all of them.
-const LISTED_MAX: usize = 20;
-/// Number of seeds for each line of a `--resume` file: about five seconds on one processor core.
-const CHUNK: u64 = 1000;
+const PRINTED_FAILURES_MAX: usize = 20;
+/// Number of seeds in a chunk, which is one line of a `--resume` file: about five seconds on one processor core.
+const CHUNK_SEEDS: u64 = 1000;
 
 #[derive(Args)]
 pub struct RunArgs {
@@ -151,7 +151,7 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     progress.bar.finish_and_clear();
     // Measured only after the last chunk, so that a time limit is spent on running seeds.
     if complete {
-        summary.checking_share = sweep.split(nanos).per_mille().map(|share| share as f64 / 1000.0);
+        summary.checking_share = sweep.split(elapsed_nanos).per_mille().map(|share| share as f64 / 1000.0);
     }
     print(&if args.json { json(&summary) } else { summary.text() });
     Ok(match (summary.violations.is_empty(), complete) {
@@ -175,7 +175,7 @@ struct SweepProgress {
 type Instant = std::time::Instant;
 
 /// Nanoseconds since the first call.
-fn nanos() -> u64 {
+fn elapsed_nanos() -> u64 {
     static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
     BEGAN.elapsed().as_nanos() as u64
 }
@@ -203,7 +203,7 @@ fn run_sweep(sweep: &Sweep, progress: &SweepProgress, saver: &mut FailureSaver) 
         }
     });
     let seconds = (progress.began.elapsed() - began).as_secs_f64();
-    for failure in campaign.failures.iter().take(LISTED_MAX) {
+    for failure in campaign.failures.iter().take(PRINTED_FAILURES_MAX) {
         eprintln!("seed {}: {}", failure.seed, failure.violation);
     }
     let saved = campaign.failures.iter().map(|failure| saver.save(failure)).collect::<Result<_, _>>()?;
@@ -219,16 +219,16 @@ fn run_resumable(
     file: &Path,
 ) -> Result<(Summary, bool), String> {
     let io_error = |error: std::io::Error| format!("cannot read or write {}: {error}", file.display());
-    let before = match fs::read_to_string(file) {
+    let contents = match fs::read_to_string(file) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
         Err(error) => return Err(io_error(error)),
     };
-    let whole_lines = &before[..before.rfind('\n').map_or(0, |end| end + 1)];
-    let head = resume_header(sweep);
-    let mut lines = whole_lines.lines().enumerate();
-    if let Some((_, line)) = lines.next().filter(|(_, line)| *line != head) {
-        return Err(format!("{}: it is of another sweep, or of other code: {line} is not {head}", file.display()));
+    let complete_lines = &contents[..contents.rfind('\n').map_or(0, |end| end + 1)];
+    let header = resume_header(sweep);
+    let mut lines = complete_lines.lines().enumerate();
+    if let Some((_, line)) = lines.next().filter(|(_, line)| *line != header) {
+        return Err(format!("{}: it is of another sweep, or of other code: {line} is not {header}", file.display()));
     }
     let mut done = Vec::new();
     for (number, line) in lines {
@@ -237,14 +237,14 @@ fn run_resumable(
         done.push(chunk);
     }
     let mut log = fs::OpenOptions::new().create(true).append(true).open(file).map_err(io_error)?;
-    log.set_len(whole_lines.len() as u64).map_err(io_error)?;
-    if whole_lines.is_empty() {
-        log.write_all(format!("{head}\n").as_bytes()).map_err(io_error)?;
+    log.set_len(complete_lines.len() as u64).map_err(io_error)?;
+    if complete_lines.is_empty() {
+        log.write_all(format!("{header}\n").as_bytes()).map_err(io_error)?;
     }
     let mut sum = Summary::new(&Campaign::default(), &sweep.seeds, sweep.shard, 0.0, Vec::new());
-    for chunk in sweep.chunks(CHUNK) {
-        let name = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
-        if let Some(known) = done.iter().find(|known| known.seeds == name.seeds && known.shard == name.shard) {
+    for chunk in sweep.chunks(CHUNK_SEEDS) {
+        let blank = Summary::new(&Campaign::default(), &chunk.seeds, chunk.shard, 0.0, Vec::new());
+        if let Some(known) = done.iter().find(|known| known.seeds == blank.seeds && known.shard == blank.shard) {
             progress.bar.inc(known.clusters);
             sum.append(known)?;
             continue;

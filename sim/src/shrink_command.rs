@@ -39,9 +39,9 @@ pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     };
     write(out, &text)?;
     for (oracle, scenario) in &shrunk.others {
-        let beside = out.with_extension(format!("{oracle}.ios"));
-        write(&beside, &scenario.with_story(&format!("Found while {name} was shrunk.")))?;
-        eprintln!("saved as {}", beside.display());
+        let other_file = out.with_extension(format!("{oracle}.ios"));
+        write(&other_file, &scenario.with_story(&format!("Found while {name} was shrunk.")))?;
+        eprintln!("saved as {}", other_file.display());
     }
     Ok(())
 }

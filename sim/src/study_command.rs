@@ -25,7 +25,7 @@ pub struct StudyArgs {
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
     /// The parts to run: grid (cost of a commit), outages, followers
-    #[arg(long, value_name = "PART,...", value_delimiter = ',', value_parser = part,
+    #[arg(long, value_name = "PART,...", value_delimiter = ',', value_parser = parse_part,
         default_value = "grid,outages,followers")]
     parts: Vec<Part>,
     /// Cluster sizes of the grid
@@ -33,7 +33,7 @@ pub struct StudyArgs {
         value_parser = clap::value_parser!(u8).range(1..=i64::from(Setup::NODES_MAX)))]
     nodes: Vec<u8>,
     /// Replication modes [default: all]
-    #[arg(long, value_name = "MODE,...", value_delimiter = ',', value_parser = mode)]
+    #[arg(long, value_name = "MODE,...", value_delimiter = ',', value_parser = parse_mode)]
     modes: Vec<Mode>,
     /// Number of runs for each outage
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -68,11 +68,11 @@ pub struct StudyArgs {
 }
 
 /// Runs the study and writes the requested files. Returns the text to print, and whether the results are as expected.
-pub fn study(args: &StudyArgs, bar: &dyn Fn(u64) -> ProgressBar) -> Result<(String, bool), String> {
+pub fn study(args: &StudyArgs, new_bar: &dyn Fn(u64) -> ProgressBar) -> Result<(String, bool), String> {
     let jobs = args.jobs.map(usize::from);
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
     let plan = plan(args)?;
-    let bar = bar(plan.setups().len() as u64);
+    let bar = new_bar(plan.setups().len() as u64);
     let study = plan.run(jobs, &|| bar.inc(1));
     bar.finish_and_clear();
     let findings = findings(&study);
@@ -115,12 +115,12 @@ fn write(file: &Path, text: &str) -> Result<(), String> {
     fs::write(file, text).map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
-fn part(text: &str) -> Result<Part, String> {
+fn parse_part(text: &str) -> Result<Part, String> {
     let found = Part::NAMES.iter().find(|(_, name)| *name == text);
     found.map(|(part, _)| *part).ok_or_else(|| "parts are grid, outages, followers".to_string())
 }
 
-fn mode(text: &str) -> Result<Mode, String> {
+fn parse_mode(text: &str) -> Result<Mode, String> {
     MODES.into_iter().find(|mode| mode.name == text).ok_or_else(|| {
         let names: Vec<&str> = MODES.iter().map(|mode| mode.name).collect();
         format!("modes are {}", names.join(", "))

@@ -13,7 +13,7 @@ fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
     let output = sim(folder, args);
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{args:?}:\n{text}");
-    assert!(text.contains(expected), "{args:?} does not say {expected:?}:\n{text}");
+    assert!(text.contains(expected), "{args:?} does not print {expected:?}:\n{text}");
     text
 }
 
@@ -49,18 +49,18 @@ fn inapplicable_planted_bug_is_reported_with_its_file() {
     check(&["--check"], 2, "cannot read sim/planted");
     std::fs::create_dir_all(folder.join("sim/planted")).unwrap();
     std::fs::write(folder.join("a.rs"), "one two two").unwrap();
-    let spec = |find: &str| {
+    let write_spec = |find: &str| {
         let head = "about = \"a\"\nhistory = \"h\"\noracles = [\"commit\"]\nseeds = 9\n[[edit]]\nfile = \"a.rs\"\n";
         std::fs::write(folder.join("sim/planted/bug.toml"), format!("{head}find = \"{find}\"\nreplace = \"\"\n"))
             .unwrap();
     };
-    spec("one");
+    write_spec("one");
     check(&["--check"], 0, "1 bugs can be planted");
     check(&["other", "--check"], 2, "no other.toml in sim/planted");
     check(&["--sample", "1"], 2, "--by");
     check(&["--sample", "1", "--by", "xyz"], 2, "not a hexadecimal number");
     check(&[], 2, "not the root of the workspace: it has no Cargo.toml");
-    spec("two");
+    write_spec("two");
     check(&["--check"], 2, "sim/planted/bug.toml: its `find` text occurs 2 times in a.rs, not once");
 }
 
@@ -79,8 +79,8 @@ fn a_study_prints_and_writes_its_figures() {
     assert_eq!(csv.lines().count(), 1 + 5 + 9, "{csv}");
     assert!(std::fs::read_to_string(folder.join("study.html")).unwrap().contains("<svg"));
 
-    let same = ["--nodes", "3", "--rate", "100", "--outstanding", "100", "--measure", "100ms"];
-    check(folder, &[&["study", "--parts", "grid"], &same[..]].concat(), 1, "FAILS");
+    let saturated = ["--nodes", "3", "--rate", "100", "--outstanding", "100", "--measure", "100ms"];
+    check(folder, &[&["study", "--parts", "grid"], &saturated[..]].concat(), 1, "FAILS");
     check(folder, &["study", "--help"], 0, "--outstanding");
     check(folder, &["study", "--nodes", "17"], 2, "17 is not in 1..=16");
     check(folder, &["study", "--modes", "quick"], 2, "modes are simple, thrifty, delegated, forwarder");
@@ -95,8 +95,8 @@ fn endurance_compares_first_and_last_interval() {
     let folder = tempfile::tempdir().unwrap();
     // Enough commits that random variation in an interval (a tenth of the run) stays below the permitted growth. The
     // 99th percentile then depends on 30 requests.
-    let few = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
-    let text = check(folder.path(), &few, 0, "snapshots");
+    let short_run = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
+    let text = check(folder.path(), &short_run, 0, "snapshots");
     for part in ["tenth", "holds  events", "holds  disk"] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
@@ -145,15 +145,15 @@ fn overview_is_short_and_its_suggested_commands_work() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     std::fs::write(folder.join("good.ios"), "ios-scenario 1\nat 500ms c0 put k v\n").unwrap();
-    for more in [&[][..], &["--profile", "calm"], &["--scenario", "good.ios"]] {
-        let text = check(folder, &[&["--seed", "42"], more].concat(), 0, "verdict ok");
+    for extra in [&[][..], &["--profile", "calm"], &["--scenario", "good.ios"]] {
+        let text = check(folder, &[&["--seed", "42"], extra].concat(), 0, "verdict ok");
         assert!(text.lines().count() <= 12 && text.lines().all(|line| line.len() <= 120), "{text}");
         for part in ["faults", "elected", "answered", "the history is linearizable"] {
             assert!(text.contains(part), "{part} is missing:\n{text}");
         }
-        let next = text.lines().filter_map(|line| line.split_once(" sim ")?.1.split('#').next());
+        let suggested = text.lines().filter_map(|line| line.split_once(" sim ")?.1.split('#').next());
         let outputs: Vec<String> =
-            next.map(|command| check(folder, &command.split_whitespace().collect::<Vec<_>>(), 0, "")).collect();
+            suggested.map(|command| check(folder, &command.split_whitespace().collect::<Vec<_>>(), 0, "")).collect();
         let digest = &text.split_once("digest ").unwrap().1[..16];
         assert!(outputs.len() == 3 && outputs[2].contains(digest), "{outputs:?}");
     }
@@ -203,9 +203,9 @@ fn digest_is_independent_of_shards_and_threads() {
 fn sweep_resumes_from_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let sweep = |more: &[&str]| {
+    let sweep = |extra: &[&str]| {
         let output =
-            sim(folder, &[&["--seeds", "0..2500", "--profile", "calm", "--json", "--shard", "0/50"], more].concat());
+            sim(folder, &[&["--seeds", "0..2500", "--profile", "calm", "--json", "--shard", "0/50"], extra].concat());
         let value: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
         (output.status.code(), value)
     };
@@ -214,7 +214,7 @@ fn sweep_resumes_from_its_file() {
     let (code, first) = sweep(&["--resume", "done.jsonl"]);
     assert_eq!((code, &first["digest"], &first["clusters"]), (Some(0), &whole["digest"], &whole["clusters"]));
     let done = std::fs::read_to_string(folder.join("done.jsonl")).unwrap();
-    assert_eq!(done.lines().count(), 2, "a head and a chunk");
+    assert_eq!(done.lines().count(), 2, "a header and one chunk");
     // The last line is incomplete, as after a crash of the machine. That chunk is run again.
     std::fs::write(folder.join("done.jsonl"), &done[..done.len() - 9]).unwrap();
     let (_, again) = sweep(&["--resume", "done.jsonl"]);

@@ -1,4 +1,4 @@
-//! Replays every committed scenario. Each must have a comment that tells its story, and must end as it expects. Every
+//! Replays every committed scenario. Each must describe its story in a comment and end with the expected outcome. Every
 //! line of its plan must have an effect.
 //!
 //! A story depends on protocol events, which survive most code changes, but the first leader depends on the seed. If a
@@ -14,7 +14,7 @@ use std::{fs, path::PathBuf};
 #[test]
 fn every_committed_scenario_passes_and_every_line_has_an_effect() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
-    let entries = fs::read_dir(folder).expect("the scenarios lie beside the simulator");
+    let entries = fs::read_dir(folder).expect("`scenarios/` is next to `sim/`");
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.expect("a folder can be read").path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "ios"));
     files.sort();
@@ -22,11 +22,11 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
 
     let mut mismatches = Vec::new();
     for file in files {
-        let name = file.file_name().expect("it has one").to_string_lossy().into_owned();
-        let text = fs::read_to_string(&file).expect("it can be read");
+        let name = file.file_name().expect("the path has a file name").to_string_lossy().into_owned();
+        let text = fs::read_to_string(&file).expect("readable file");
         let scenario: Scenario = text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert_eq!(scenario.expect, Expect::Ok, "{name}: a committed scenario has no open bug");
-        assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} tells no story");
+        assert_eq!(scenario.expect, Expect::Ok, "{name}: a committed scenario must expect no violation");
+        assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} lacks a description");
         let outcome = world::run(&scenario);
         let mismatch = against_expectation(&scenario, &outcome);
         mismatches.extend(
@@ -39,11 +39,11 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
 #[test]
 fn every_committed_exploration_ends_as_it_expects() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios");
-    let entries = fs::read_dir(folder).expect("the scenarios lie beside the simulator");
+    let entries = fs::read_dir(folder).expect("`scenarios/` is next to `sim/`");
     let files = entries.map(|entry| entry.expect("a folder can be read").path());
     for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "steps")) {
-        let trail: Trail = fs::read_to_string(&file).expect("it can be read").parse().expect("steps");
-        assert_eq!(trail.scenario.expect, Expect::Ok, "{}: a committed trail has no open bug", file.display());
+        let trail: Trail = fs::read_to_string(&file).expect("readable file").parse().expect("valid steps");
+        assert_eq!(trail.scenario.expect, Expect::Ok, "{}: a committed trail must expect no violation", file.display());
         assert_eq!(
             trail.replay(&Program::default()).expect("every step is possible").finding,
             None,

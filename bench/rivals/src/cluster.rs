@@ -67,7 +67,7 @@ impl Cluster {
             }
             System::IosAsEtcd => {
                 let members = ios::start(&mut servers, &paths.ios, "simple").await?.etcd;
-                ("Ios, as etcd".to_owned(), Target::Etcd(leader(&mut servers, &members).await?))
+                ("Ios, as etcd".to_owned(), Target::Etcd(await_leader(&mut servers, &members).await?))
             }
             System::Etcd => start_etcd(&mut servers).await?,
             System::ZooKeeper => start_zookeeper(&mut servers).await?,
@@ -75,7 +75,7 @@ impl Cluster {
             System::Floor => start_floor(&mut servers).await?,
         };
         let run_connection = |kind, clients, meter| target.run_connection(kind, clients, meter);
-        // A member may run or even lead before it accepts clients.
+        // A member may be running, or even be the leader, before it accepts clients.
         servers.wait_for(async || probe(run_connection).await.ok()).await?;
         fill(run_connection).await?;
         let cluster = Self { title, servers, clients: Clients::Builtin(target) };
@@ -125,13 +125,13 @@ async fn start_etcd(servers: &mut Servers) -> Result<(String, Target), BoxError>
         command.extend(["--quota-backend-bytes", "8589934592"]);
         servers.start(&command)?;
     }
-    let leader = leader(servers, &members.map(|(_, clients, _)| clients)).await?;
+    let leader = await_leader(servers, &members.map(|(_, clients, _)| clients)).await?;
     let version = version("etcd", "Version: ").await?;
     Ok((format!("etcd {version}"), Target::Etcd(leader)))
 }
 
 /// Waits until one of these members is the leader, and returns its address. The members must speak the etcd protocol.
-async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
+async fn await_leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketAddr, BoxError> {
     let leader = servers.wait_for(async || {
         for member in members {
             if etcd::leads(*member).await.unwrap_or(false) {
@@ -145,7 +145,7 @@ async fn leader(servers: &mut Servers, members: &[SocketAddr]) -> Result<SocketA
 
 async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxError> {
     let members = [1, 2, 3].map(|number| (number, free_address(), free_address().port(), free_address().port()));
-    let cluster = members.map(|(number, _, peers, votes)| format!("server.{number}=127.0.0.1:{peers}:{votes}\n"));
+    let cluster = members.map(|(number, _, peers, election)| format!("server.{number}=127.0.0.1:{peers}:{election}\n"));
     let logging = "log4j.rootLogger=WARN, CONSOLE\nlog4j.appender.CONSOLE=org.apache.log4j.ConsoleAppender\n\
                    log4j.appender.CONSOLE.layout=org.apache.log4j.PatternLayout\n";
     fs::write(servers.path("log4j.properties"), logging)?;
@@ -164,9 +164,9 @@ async fn start_zookeeper(servers: &mut Servers) -> Result<(String, Target), BoxE
         );
         let file = format!("z{number}.cfg");
         fs::write(servers.path(&file), configuration)?;
-        let classes = format!("{ZOOKEEPER_JAR}:.");
+        let classpath = format!("{ZOOKEEPER_JAR}:.");
         let main = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
-        servers.start(&["java", "-Xms512m", "-Xmx1g", "-cp", &classes, main, &file])?;
+        servers.start(&["java", "-Xms512m", "-Xmx1g", "-cp", &classpath, main, &file])?;
     }
     let leader = servers.wait_for(async || {
         for (_, clients, ..) in &members {
@@ -219,10 +219,10 @@ async fn start_floor(servers: &mut Servers) -> Result<(String, Target), BoxError
     Ok(("the floor".to_owned(), Target::Floor(leader)))
 }
 
-/// The word after `mark` in the version output of a program.
-async fn version(program: &str, mark: &str) -> Result<String, BoxError> {
+/// The word after `marker` in the version output of a program.
+async fn version(program: &str, marker: &str) -> Result<String, BoxError> {
     let output = Command::new(program).arg("--version").output().await?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let version = text.split_once(mark).and_then(|(_, rest)| rest.split_whitespace().next());
+    let version = text.split_once(marker).and_then(|(_, rest)| rest.split_whitespace().next());
     Ok(version.unwrap_or_default().to_owned())
 }

@@ -49,8 +49,8 @@ pub struct Options {
 
 /// Runs the comparison.
 pub async fn run(options: Options) -> Result<(), BoxError> {
-    let chosen = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
-    let systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| chosen(name)).collect();
+    let is_selected = |name: &str| options.only.is_empty() || options.only.iter().any(|only| name.starts_with(only));
+    let systems: Vec<(&str, System)> = systems::ALL.into_iter().filter(|(name, _)| is_selected(name)).collect();
     if options.missing {
         systems.iter().filter_map(|(_, system)| system.missing()).for_each(|package| println!("{package}"));
         return Ok(());
@@ -80,19 +80,19 @@ pub async fn run(options: Options) -> Result<(), BoxError> {
     if failed > 0 { Err(format!("{failed} runs failed (see above) and do not count").into()) } else { Ok(()) }
 }
 
-/// All successful runs, and the number of failed ones.
+/// Measures each load on each system that supports it. Returns the successful runs and the number of failed ones.
 async fn measure(options: &Options, clusters: &[(System, Cluster)]) -> Result<(Vec<Run>, u32), BoxError> {
     let disk = Disk::under(&options.data)?;
     let (mut runs, mut failed) = (Vec::new(), 0);
     for load in &options.clients {
         for round in 1..=options.rounds {
-            let mut turn: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
+            let mut run_order: Vec<_> = clusters.iter().filter(|(system, _)| system.supports(*load)).collect();
             // Alternate the order, so that no system always runs after the same other system, whose last writes may
             // still be in progress.
             if round % 2 == 0 {
-                turn.reverse();
+                run_order.reverse();
             }
-            for (_, cluster) in turn {
+            for (_, cluster) in run_order {
                 Command::new("sync").arg("--file-system").arg(&options.data).status().await?;
                 let title = cluster.title.clone();
                 let length = Duration::from_secs(options.seconds);

@@ -24,15 +24,15 @@ impl Disk {
     }
 
     /// Waits for the warm-up, and measures for `length`. Returns the bytes written per second, or `None` for a file
-    /// system without its own disk.
+    /// system that is not backed by a disk of its own.
     pub async fn written_per_second(&self, length: Duration) -> Option<f64> {
         sleep(WARM_UP).await;
-        let before = self.sectors()?;
+        let before = self.sectors_written()?;
         sleep(length).await;
-        Some((self.sectors()? - before) * SECTOR / length.as_secs_f64())
+        Some((self.sectors_written()? - before) * SECTOR / length.as_secs_f64())
     }
 
-    fn sectors(&self) -> Option<f64> {
+    fn sectors_written(&self) -> Option<f64> {
         fs::read_to_string(&self.counters).ok()?.split_whitespace().nth(6)?.parse().ok()
     }
 }

@@ -65,12 +65,12 @@ pub async fn leads(member: SocketAddr) -> Result<bool, BoxError> {
 /// Runs all clients of one connection. Answers come in any order, so each client is a task.
 pub async fn run_connection(member: SocketAddr, kind: RequestKind, clients: u32, meter: Meter) -> Result<(), BoxError> {
     let channel = connect(member).await?;
-    let mut all = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for _ in 0..clients {
-        all.spawn(client(Grpc::new(channel.clone()), kind, meter.clone()));
+        tasks.spawn(run_client(Grpc::new(channel.clone()), kind, meter.clone()));
     }
-    while let Some(ended) = all.join_next().await {
-        ended??;
+    while let Some(joined) = tasks.join_next().await {
+        joined??;
     }
     Ok(())
 }
@@ -79,10 +79,10 @@ async fn connect(member: SocketAddr) -> Result<Channel, BoxError> {
     Ok(Endpoint::from_shared(format!("http://{member}"))?.tcp_nodelay(true).connect().await?)
 }
 
-async fn client(mut member: Grpc<Channel>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
+async fn run_client(mut member: Grpc<Channel>, kind: RequestKind, meter: Meter) -> Result<(), BoxError> {
     loop {
-        let begun = Instant::now();
-        let Some(key) = meter.next_key(begun) else { return Ok(()) };
+        let started_at = Instant::now();
+        let Some(key) = meter.next_key(started_at) else { return Ok(()) };
         let key = format!("bench/{key:010}").into_bytes();
         if kind == RequestKind::Get {
             let found: RangeResponse = call(&mut member, "/etcdserverpb.KV/Range", RangeRequest { key }).await?;
@@ -93,7 +93,7 @@ async fn client(mut member: Grpc<Channel>, kind: RequestKind, meter: Meter) -> R
             let request = PutRequest { key, value: VALUE.to_vec() };
             let _: PutResponse = call(&mut member, "/etcdserverpb.KV/Put", request).await?;
         }
-        meter.answered(begun, Instant::now());
+        meter.answered(started_at, Instant::now());
     }
 }
 

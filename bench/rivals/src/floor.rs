@@ -26,15 +26,16 @@ pub const REQUEST: usize = 88;
 pub const ANSWER: usize = 16;
 /// Size of a log in bytes. The file is filled when it is created, so that a later sync need not update its length.
 /// Writing wraps around at the end.
-const LOG: u64 = 64 << 20;
+const LOG_SIZE: u64 = 64 << 20;
 /// Maximum number of requests read from one connection at once.
 const READ_BATCH_MAX: usize = 64;
-/// The epoll token of the listener, in place of a client's number.
+/// The epoll token of the listener. All other tokens are client numbers.
 const LISTENER_TOKEN: u64 = u64::MAX;
 
-/// Runs a follower, which copies the data of its leader. After the leader disconnects, another leader can connect.
+/// Runs a follower, which logs and acknowledges the leader's batches. After the leader disconnects, another leader
+/// can connect.
 pub fn follow(listen: SocketAddr, log: &Path) -> Result<(), BoxError> {
-    let mut log = Log::make(log)?;
+    let mut log = Log::create(log)?;
     let listener = TcpListener::bind(listen)?;
     let mut batch = Vec::new();
     loop {
@@ -60,7 +61,7 @@ fn is_complete(read: std::io::Result<()>) -> std::io::Result<bool> {
 
 /// Runs the leader, which serves clients on `listen` and replicates to `followers`.
 pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<(), BoxError> {
-    let mut log = Log::make(log)?;
+    let mut log = Log::create(log)?;
     let mut followers = followers.iter().map(|at| Follower::connect(*at)).collect::<Result<Vec<_>, _>>()?;
     let mut clients = Clients::listen(listen)?;
     let mut batch = Vec::new();
@@ -80,7 +81,7 @@ pub fn lead(listen: SocketAddr, followers: &[SocketAddr], log: &Path) -> Result<
         }
         log.append(&batch[4..])?;
         while followers.iter().all(|follower| follower.behind > 0) {
-            wait_for_any(&mut followers)?;
+            wait_for_any_ack(&mut followers)?;
         }
         clients.answer(&batch[4..])?;
     }
@@ -100,11 +101,11 @@ impl Follower {
     }
 }
 
-fn wait_for_any(followers: &mut [Follower]) -> Result<(), BoxError> {
-    let mut waiting: Vec<PollFd<'_>> =
+fn wait_for_any_ack(followers: &mut [Follower]) -> Result<(), BoxError> {
+    let mut poll_fds: Vec<PollFd<'_>> =
         followers.iter().map(|follower| PollFd::new(&follower.stream, PollFlags::IN)).collect();
-    poll(&mut waiting, None)?;
-    let ready: Vec<bool> = waiting.iter().map(|follower| !follower.revents().is_empty()).collect();
+    poll(&mut poll_fds, None)?;
+    let ready: Vec<bool> = poll_fds.iter().map(|follower| !follower.revents().is_empty()).collect();
     for (follower, _) in followers.iter_mut().zip(ready).filter(|(_, ready)| *ready) {
         let mut acknowledged = [0; 64];
         match follower.stream.read(&mut acknowledged)? {
@@ -178,7 +179,7 @@ impl Clients {
             self.answers.clear();
             requests.chunks(REQUEST).for_each(|request| self.answers.extend(&request[..ANSWER]));
             let stream = self.streams[*client].as_mut().expect("it has just asked");
-            // A closed connection is noticed with its next event.
+            // A closed connection is detected at its next epoll event.
             let _ = stream.write_all(&self.answers);
         }
         Ok(())
@@ -188,9 +189,9 @@ impl Clients {
 /// Reads whole requests. Returns an empty slice if the client has closed the connection.
 fn read_requests<'a>(stream: &mut TcpStream, buffer: &'a mut [u8]) -> std::io::Result<&'a [u8]> {
     let read = stream.read(buffer)?;
-    let whole = read.next_multiple_of(REQUEST);
-    stream.read_exact(&mut buffer[read..whole])?;
-    Ok(&buffer[..whole])
+    let rounded_len = read.next_multiple_of(REQUEST);
+    stream.read_exact(&mut buffer[read..rounded_len])?;
+    Ok(&buffer[..rounded_len])
 }
 
 struct Log {
@@ -199,10 +200,10 @@ struct Log {
 }
 
 impl Log {
-    fn make(path: &Path) -> std::io::Result<Self> {
+    fn create(path: &Path) -> std::io::Result<Self> {
         let mut file = File::create_new(path)?;
         let zeros = vec![0; 1 << 20];
-        for _ in 0..LOG / zeros.len() as u64 {
+        for _ in 0..LOG_SIZE / zeros.len() as u64 {
             file.write_all(&zeros)?;
         }
         file.sync_all()?;
@@ -210,7 +211,7 @@ impl Log {
     }
 
     fn append(&mut self, batch: &[u8]) -> std::io::Result<()> {
-        if self.end + batch.len() as u64 > LOG {
+        if self.end + batch.len() as u64 > LOG_SIZE {
             self.end = 0;
         }
         self.file.write_all_at(batch, self.end)?;

@@ -13,7 +13,7 @@ use tokio::process::Command;
 pub struct Bench {
     program: String,
     endpoints: String,
-    /// The addresses for clients of etcd.
+    /// The addresses of the members' etcd API.
     pub etcd: [SocketAddr; 3],
 }
 
@@ -21,7 +21,7 @@ pub struct Bench {
 pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Result<Bench, BoxError> {
     let program = program.canonicalize().map_err(|error| format!("{}: {error}", program.display()))?;
     let program = program.to_str().ok_or("the path of `ios` is not UTF-8")?.to_owned();
-    let example = call(&program, &["config", "example", "--preset", preset]).await?;
+    let example = run_ios(&program, &["config", "example", "--preset", preset]).await?;
     let mut configuration = example.split("[[member]]").next().unwrap_or_default().to_owned();
     let members = [0, 1, 2].map(|id| (id, free_address(), free_address()));
     for (id, clients, etcd) in members {
@@ -39,7 +39,7 @@ pub async fn start(servers: &mut Servers, program: &Path, preset: &str) -> Resul
     let endpoints = members.map(|(_, clients, _)| clients.to_string()).join(",");
     let bench = Bench { program, endpoints, etcd: members.map(|(.., etcd)| etcd) };
     let first_put = ["put", "ready", "yes", "--timeout", "1s", "--endpoints", &bench.endpoints];
-    servers.wait_for(async || call(&bench.program, &first_put).await.ok()).await?;
+    servers.wait_for(async || run_ios(&bench.program, &first_put).await.ok()).await?;
     Ok(bench)
 }
 
@@ -52,7 +52,7 @@ impl Bench {
         let mut command = vec!["bench", "run", "--endpoints", &self.endpoints, "-o", "json", "--reads", reads];
         command.extend(["--clients", &clients, "--connections", &connections]);
         command.extend(["--seconds", &seconds, "--warm-up", &warm_up]);
-        let run: Value = serde_json::from_str(&call(&self.program, &command).await?)?;
+        let run: Value = serde_json::from_str(&run_ios(&self.program, &command).await?)?;
         let failed = run["not_done"].as_u64().unwrap_or(0) + run["unknown"].as_u64().unwrap_or(0);
         if failed > 0 {
             return Err(format!("{failed} requests failed: {} {}", run["not_done_last"], run["unknown_last"]).into());
@@ -70,7 +70,7 @@ impl Bench {
 }
 
 /// Runs `ios` and returns its output.
-async fn call(program: &str, arguments: &[&str]) -> Result<String, BoxError> {
+async fn run_ios(program: &str, arguments: &[&str]) -> Result<String, BoxError> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await?;
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -1,5 +1,5 @@
 //! Loads and their measurement. The rules are those of `ios bench run`: a closed loop, in which each client waits for
-//! an answer before it sends the next request. Latency covers all requests begun during the measurement; throughput
+//! an answer before it sends the next request. Latency covers all requests started during the measurement; throughput
 //! counts the answers received during the measurement.
 
 use crate::{
@@ -98,7 +98,7 @@ pub struct Metrics {
 pub struct Meter(Arc<Mutex<MeterState>>);
 
 struct MeterState {
-    /// Keys that are still to be written, in order. After them, keys are chosen at random until the time is over.
+    /// Keys that are still to be written, in order. After these, keys are chosen at random until the run ends.
     fill: std::ops::Range<u64>,
     since: Instant,
     until: Instant,
@@ -108,7 +108,7 @@ struct MeterState {
 
 impl Meter {
     fn new(fill: std::ops::Range<u64>, since: Instant, length: Duration) -> Self {
-        // From 100 ns to a minute, with a precision of one in a thousand.
+        // From 100 ns to a minute, with three significant digits.
         let latencies = Histogram::new_with_bounds(100, 60_000_000_000, 3).expect("the bounds make sense");
         Self(Arc::new(Mutex::new(MeterState { fill, since, until: since + length, latencies, answered: 0 })))
     }
@@ -120,11 +120,11 @@ impl Meter {
     }
 
     /// Records an answer.
-    pub fn answered(&self, begun: Instant, now: Instant) {
+    pub fn answered(&self, started_at: Instant, now: Instant) {
         let mut state = self.state();
         let window = state.since..state.until;
-        if window.contains(&begun) {
-            state.latencies.saturating_record((now - begun).as_nanos() as u64);
+        if window.contains(&started_at) {
+            state.latencies.saturating_record((now - started_at).as_nanos() as u64);
         }
         state.answered += u64::from(window.contains(&now));
     }
@@ -134,7 +134,7 @@ impl Meter {
     }
 }
 
-/// Connects and sends no request, to test whether a server accepts clients.
+/// Connects without sending a request, to test whether a server accepts clients.
 pub async fn probe<P: Future<Output = Result<(), BoxError>>>(
     run_connection: impl Fn(RequestKind, u32, Meter) -> P,
 ) -> Result<(), BoxError> {
@@ -169,13 +169,13 @@ where
     let before = [servers.processor_us()?, processor_us("self")?];
     sleep_until(since + length).await;
     let after = [servers.processor_us()?, processor_us("self")?];
-    let all_ended = async {
+    let join_all = async {
         while let Some(ended) = connections.join_next().await {
             ended??;
         }
         Ok::<(), BoxError>(())
     };
-    timeout(DRAIN_TIMEOUT, all_ended).await.map_err(|_| "requests without an answer")??;
+    timeout(DRAIN_TIMEOUT, join_all).await.map_err(|_| "requests without an answer")??;
     let state = meter.state();
     if state.answered == 0 {
         return Err("nothing was answered".into());
@@ -200,8 +200,8 @@ mod tests {
         assert_eq!(round_trip("1").unwrap(), "put, 1 client");
         assert_eq!(round_trip("64").unwrap(), "put, 64 clients");
         assert_eq!(round_trip("get:256/4").unwrap(), "get, 256 clients over 4 connections");
-        for wrong in ["", "0", "4/5", "4/0", "get:", "2000", "put:1"] {
-            assert!(round_trip(wrong).unwrap_err().contains("256/4"), "{wrong}");
+        for invalid in ["", "0", "4/5", "4/0", "get:", "2000", "put:1"] {
+            assert!(round_trip(invalid).unwrap_err().contains("256/4"), "{invalid}");
         }
     }
 
@@ -210,10 +210,10 @@ mod tests {
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
         let meter = Meter::new(0..1, at(100), Duration::from_millis(100));
-        assert_eq!(meter.next_key(at(500)), Some(0), "every key has been written");
+        assert_eq!(meter.next_key(at(500)), Some(0), "fill keys are handed out even after the run ends");
         assert!(meter.next_key(at(199)).is_some() && meter.next_key(at(200)).is_none());
-        for (begun, now) in [(50, 90), (50, 110), (150, 160), (190, 210)] {
-            meter.answered(at(begun), at(now));
+        for (started_at, now) in [(50, 90), (50, 110), (150, 160), (190, 210)] {
+            meter.answered(at(started_at), at(now));
         }
         let state = meter.state();
         assert_eq!((state.latencies.len(), state.answered), (2, 2));

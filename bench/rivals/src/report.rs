@@ -33,22 +33,24 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
     let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
     let mut text = format!("| load | system | {headings} |\n|{}\n", " --- |".repeat(2 + COLUMNS.len()));
     for load in loads {
-        let mut first = load.to_string();
-        let of = |system: &str| runs.iter().filter(|run| run.load == *load && run.system == system).collect::<Vec<_>>();
-        let reference = of(systems[0]);
+        let mut load_label = load.to_string();
+        let runs_of =
+            |system: &str| runs.iter().filter(|run| run.load == *load && run.system == system).collect::<Vec<_>>();
+        let reference = runs_of(systems[0]);
         for system in systems {
-            let own = of(system);
-            if own.is_empty() {
+            let system_runs = runs_of(system);
+            if system_runs.is_empty() {
                 continue;
             }
             let cells = COLUMNS.map(|(_, unit, figure)| {
-                let values: Vec<f64> = own.iter().map(|run| figure(run)).filter(|figure| figure.is_finite()).collect();
+                let values: Vec<f64> =
+                    system_runs.iter().map(|run| figure(run)).filter(|figure| figure.is_finite()).collect();
                 if values.is_empty() {
                     return "-".to_owned();
                 }
                 let value = format!("{}{unit}", rounded(median(values), 3));
-                // Ratios are computed within a round, when both systems had the same conditions.
-                let pairs = own.iter().filter_map(|run| {
+                // Ratios are computed per round, so that both systems ran under the same conditions.
+                let pairs = system_runs.iter().filter_map(|run| {
                     let other = reference.iter().find(|other| other.round == run.round)?;
                     Some(figure(run) / figure(other))
                 });
@@ -59,20 +61,20 @@ pub fn table(loads: &[Load], systems: &[&str], runs: &[Run]) -> String {
                     format!("{value} ({})", rounded(median(ratios), 2))
                 }
             });
-            text.push_str(&format!("| {} | {system} | {} |\n", std::mem::take(&mut first), cells.join(" | ")));
+            text.push_str(&format!("| {} | {system} | {} |\n", std::mem::take(&mut load_label), cells.join(" | ")));
         }
     }
     text
 }
 
 /// A description of the rounds and the machine.
-pub fn legend(rounds: u32, seconds: u64, first: &str) -> String {
-    let information = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let names: Vec<&str> = information.lines().filter(|line| line.starts_with("model name")).collect();
+pub fn legend(rounds: u32, seconds: u64, reference: &str) -> String {
+    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let names: Vec<&str> = cpuinfo.lines().filter(|line| line.starts_with("model name")).collect();
     let name = names.first().and_then(|line| line.split_once(": ")).map_or("of some kind", |(_, name)| name);
     format!(
-        "Rounds: {rounds}, of {seconds} s each; medians; in brackets how many times the figure of \"{first}\" in the \
-         same round; times and bytes are for one operation. {} processors ({name}), shared by servers and load.",
+        "Rounds: {rounds}, of {seconds} s each; medians; in brackets how many times the figure of \"{reference}\" in \
+         the same round; times and bytes are for one operation. {} processors ({name}), shared by servers and load.",
         names.len()
     )
 }
@@ -113,19 +115,19 @@ fn fields(run: &Run) -> Value {
 }
 
 /// The median, or the mean of the two middle values.
-fn median(mut all: Vec<f64>) -> f64 {
-    all.sort_by(f64::total_cmp);
-    (all[(all.len() - 1) / 2] + all[all.len() / 2]) / 2.0
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
 }
 
-/// Formats a number with this many significant digits. All digits before the point are kept, and grouped by threes.
+/// Formats a number with this many significant digits. All digits before the point are kept, and grouped in thousands.
 fn rounded(number: f64, digits: i32) -> String {
-    let before = if number > 0.0 { number.log10().floor() as i32 + 1 } else { 1 };
-    let text = format!("{number:.*}", (digits - before).clamp(0, 3) as usize);
-    let whole = text.find('.').unwrap_or(text.len());
+    let integer_digits = if number > 0.0 { number.log10().floor() as i32 + 1 } else { 1 };
+    let text = format!("{number:.*}", (digits - integer_digits).clamp(0, 3) as usize);
+    let integer_len = text.find('.').unwrap_or(text.len());
     let mut grouped = String::new();
     for (at, digit) in text.char_indices() {
-        if at > 0 && at < whole && (whole - at) % 3 == 0 {
+        if at > 0 && at < integer_len && (integer_len - at) % 3 == 0 {
             grouped.push(',');
         }
         grouped.push(digit);
@@ -160,7 +162,7 @@ mod tests {
         let rows: Vec<&str> = table.lines().skip(2).collect();
         assert!(rows[0].starts_with("| put, 64 clients | a | 200 | 0.200 ms |"), "{table}");
         assert!(rows[1].starts_with("|  | b | 400 (0.50) |"), "{table}");
-        assert_eq!(rows.len(), 2, "nothing is known of c");
+        assert_eq!(rows.len(), 2, "c has no runs, so it gets no row");
         assert_eq!(tsv(&runs).lines().count(), 7);
         assert_eq!(serde_json::from_str::<Value>(&json(&runs)).unwrap()[3]["system"], "b");
     }

@@ -22,14 +22,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The clock tick of `/proc/PID/stat`: a hundredth of a second on all common architectures.
 const TICK_US: u64 = 10_000;
 
-/// The processes of one system and their data directory. Dropping this removes both.
+/// The processes of one system and their data directory. Dropping this stops them and removes the directory.
 pub struct Servers {
     processes: Vec<Child>,
     folder: TempDir,
 }
 
 impl Servers {
-    /// Creates an empty directory in `data`, without any process.
+    /// Creates an empty directory in `data`. No process is started yet.
     pub fn new(data: &Path) -> Result<Self, BoxError> {
         let folder = tempfile::Builder::new().prefix("compare-").tempdir_in(data.canonicalize()?)?;
         Ok(Self { processes: Vec::new(), folder })
@@ -42,8 +42,8 @@ impl Servers {
 
     /// Starts a process. Its output goes to a file.
     pub fn start(&mut self, command: &[&str]) -> Result<(), BoxError> {
-        let log = File::create(self.log(self.processes.len()))?;
-        // If this process is killed, its children are too.
+        let log = File::create(self.log_path(self.processes.len()))?;
+        // If this process is killed, its children are killed too.
         let mut child_command = Command::new("setpriv");
         child_command.args(["--pdeathsig", "KILL", "--"]).args(command).current_dir(self.folder.path());
         child_command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
@@ -51,7 +51,7 @@ impl Servers {
         Ok(())
     }
 
-    fn log(&self, number: usize) -> PathBuf {
+    fn log_path(&self, number: usize) -> PathBuf {
         self.path(&format!("server-{number}.log"))
     }
 
@@ -62,14 +62,16 @@ impl Servers {
             if let Some(answer) = poll().await {
                 return Ok(answer);
             }
-            let mut ended = None;
+            let mut exited = None;
             for (number, process) in self.processes.iter_mut().enumerate() {
-                ended = ended.or(process.try_wait()?.map(|status| (number, status)));
+                exited = exited.or(process.try_wait()?.map(|status| (number, status)));
             }
-            if let Some((number, status)) = ended {
-                let log = fs::read_to_string(self.log(number)).unwrap_or_default();
-                let last: Vec<&str> = log.lines().rev().take(5).collect();
-                return Err(format!("a server has ended ({status}); its log, newest lines first: {last:#?}").into());
+            if let Some((number, status)) = exited {
+                let log = fs::read_to_string(self.log_path(number)).unwrap_or_default();
+                let last_lines: Vec<&str> = log.lines().rev().take(5).collect();
+                return Err(
+                    format!("a server has ended ({status}); its log, newest lines first: {last_lines:#?}").into()
+                );
             }
             if Instant::now() > deadline {
                 return Err(format!("it does not serve after {START_TIMEOUT:?}").into());
@@ -92,8 +94,8 @@ impl Drop for Servers {
             let _ = kill_process(Pid::from_child(process), Signal::TERM);
         }
         let deadline = Instant::now() + EXIT_TIMEOUT;
-        let runs = |process: &mut Child| matches!(process.try_wait(), Ok(None));
-        while self.processes.iter_mut().any(runs) && Instant::now() < deadline {
+        let is_running = |process: &mut Child| matches!(process.try_wait(), Ok(None));
+        while self.processes.iter_mut().any(is_running) && Instant::now() < deadline {
             thread::sleep(POLL_INTERVAL);
         }
         self.processes.iter_mut().for_each(|process| drop(process.kill()));
@@ -108,7 +110,7 @@ pub fn processor_us(pid: &str) -> Result<u64, BoxError> {
 }
 
 fn ticks(stat: &str) -> Option<u64> {
-    // The second field is a name in brackets and may contain anything. `utime` and `stime` are fields 14 and 15.
+    // The second field is a name in parentheses and may contain anything. `utime` and `stime` are fields 14 and 15.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }

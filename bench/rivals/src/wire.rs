@@ -44,19 +44,19 @@ pub async fn run_connection(
     stream.set_nodelay(true)?;
     shake_hands(&mut stream, &protocol).await?;
     // The start times of the requests in flight.
-    let mut begun = VecDeque::new();
+    let mut start_times = VecDeque::new();
     let (mut out, mut input) = (Vec::new(), Vec::with_capacity(1 << 16));
-    let mut free = clients;
+    let mut idle_clients = clients;
     loop {
         let now = Instant::now();
-        while free > 0
+        while idle_clients > 0
             && let Some(key) = meter.next_key(now)
         {
-            free -= 1;
+            idle_clients -= 1;
             protocol.push_request(key, &mut out);
-            begun.push_back(now);
+            start_times.push_back(now);
         }
-        if begun.is_empty() {
+        if start_times.is_empty() {
             break;
         }
         stream.write_all(&out).await?;
@@ -65,13 +65,13 @@ pub async fn run_connection(
             return Err("the server has closed a connection".into());
         }
         let now = Instant::now();
-        let mut taken = 0;
-        while let Some(length) = protocol.answer_len(&input[taken..])? {
-            taken += length;
-            free += 1;
-            meter.answered(begun.pop_front().ok_or("more answers than requests")?, now);
+        let mut consumed = 0;
+        while let Some(length) = protocol.answer_len(&input[consumed..])? {
+            consumed += length;
+            idle_clients += 1;
+            meter.answered(start_times.pop_front().ok_or("more answers than requests")?, now);
         }
-        input.drain(..taken);
+        input.drain(..consumed);
     }
     let close_request = protocol.close_request();
     if !close_request.is_empty() {
@@ -108,11 +108,11 @@ impl Protocol for Redis {
 
     fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         let expected: &[u8] = if self.0 == RequestKind::Get { b"$64\r\n" } else { b"+OK\r\n" };
-        let value = if self.0 == RequestKind::Get { VALUE.len() + 2 } else { 0 };
+        let value_len = if self.0 == RequestKind::Get { VALUE.len() + 2 } else { 0 };
         if !bytes.starts_with(&expected[..expected.len().min(bytes.len())]) {
             return Err(format!("Redis answers {}", String::from_utf8_lossy(bytes)).into());
         }
-        Ok(Some(expected.len() + value).filter(|length| *length <= bytes.len()))
+        Ok(Some(expected.len() + value_len).filter(|length| *length <= bytes.len()))
     }
 }
 
@@ -156,7 +156,7 @@ impl ZooKeeper {
     }
 
     /// The length of the first frame, or `None` if it is incomplete. Fails if the frame reports an error.
-    fn frame(bytes: &[u8]) -> Result<Option<usize>, BoxError> {
+    fn frame_len(bytes: &[u8]) -> Result<Option<usize>, BoxError> {
         let number = |at| bytes.get(at..at + 4).map(|four| i32::from_be_bytes(four.try_into().expect("four bytes")));
         let (Some(length), Some(error)) = (number(0), number(16)) else { return Ok(None) };
         if error != 0 {
@@ -184,12 +184,13 @@ impl Protocol for ZooKeeper {
         match self.0 {
             // One entry in the access control list: all permissions for everyone. No flags.
             RequestKind::Fill => {
-                let anyone = [&[0, 0, 0, 1, 0, 0, 0, 31, 0, 0, 0, 5], &b"world"[..], &[0, 0, 0, 6], b"anyone"].concat();
-                Self::request(opcode::CREATE, &[&path, &value, &anyone, &[0; 4]], out);
+                let open_acl =
+                    [&[0, 0, 0, 1, 0, 0, 0, 31, 0, 0, 0, 5], &b"world"[..], &[0, 0, 0, 6], b"anyone"].concat();
+                Self::request(opcode::CREATE, &[&path, &value, &open_acl, &[0; 4]], out);
             }
             // Version -1 matches any version of the key.
             RequestKind::Put => Self::request(opcode::SET_DATA, &[&path, &value, &(-1_i32).to_be_bytes()], out),
-            // `sync` before a read is the documented way to see all acknowledged writes. No watch on the key.
+            // `sync` before a read is the documented way to see all acknowledged writes. No watch is set.
             RequestKind::Get => {
                 Self::request(opcode::SYNC, &[&path], out);
                 Self::request(opcode::GET_DATA, &[&path, &[0]], out);
@@ -198,8 +199,10 @@ impl Protocol for ZooKeeper {
     }
 
     fn answer_len(&self, bytes: &[u8]) -> Result<Option<usize>, BoxError> {
-        match Self::frame(bytes)? {
-            Some(first) if self.0 == RequestKind::Get => Ok(Self::frame(&bytes[first..])?.map(|second| first + second)),
+        match Self::frame_len(bytes)? {
+            Some(first) if self.0 == RequestKind::Get => {
+                Ok(Self::frame_len(&bytes[first..])?.map(|second| first + second))
+            }
             length => Ok(length),
         }
     }

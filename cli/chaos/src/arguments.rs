@@ -53,8 +53,8 @@ mod tests {
     fn durations_accept_minutes_and_are_bounded() {
         assert_eq!((length("3m"), length("90s")), (Ok(Span::secs(180)), Ok(Span::secs(90))));
         assert_eq!(length("60m"), Ok(Span::secs(3600)));
-        for wrong in ["61m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
-            assert!(length(wrong).is_err(), "{wrong}");
+        for invalid in ["61m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
+            assert!(length(invalid).is_err(), "{invalid}");
         }
     }
 }

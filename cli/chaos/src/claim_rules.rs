@@ -1,4 +1,4 @@
-//! The rules for locks and leases. After a run, they compare the records of clients with the changes of the store.
+//! The rules for locks and leases. After a run, the clients' records are checked against the store's changes.
 //!
 //! Clients and watches use one clock. A client uses that clock to decide how long a lock or a lease is valid, so these
 //! guarantees hold only while the clocks of the members run at the same rate. Timing checks skip records that overlap a
@@ -15,9 +15,9 @@ pub const LOCK: &[u8] = b"lock/";
 pub const GUARDED: &[u8] = b"guarded";
 /// The prefix of the keys that are put with leases.
 pub const LEASED: &[u8] = b"lease/";
-/// The key that bursts of large values write.
+/// The key to which bursts of large values are written.
 pub const BURST: &[u8] = b"burst";
-/// The longest time from the end of a lease's time to live to its deletion, not counting faults.
+/// The longest allowed delay between the end of a lease's TTL and its deletion, excluding the duration of faults.
 const EXPIRY_DELAY_MAX: Span = Span::secs(10);
 
 /// An interval in which one client held the lock.
@@ -34,7 +34,7 @@ pub struct LockHold {
 pub struct LeaseUse {
     pub keys: Vec<Vec<u8>>,
     pub ttl: Span,
-    /// When the last successful refresh was sent. The lease must last for its time to live from then on.
+    /// When the last successful refresh was sent. The lease must stay valid for a full TTL from then on.
     pub sent: Time,
     /// When the last refresh was answered. `None` if a refresh with an unknown outcome may still take effect.
     pub last: Option<Time>,
@@ -91,11 +91,11 @@ impl ClaimRecords {
         self.refused_writes += other.refused_writes;
     }
 
-    /// Returns the first broken rule.
-    pub fn check(&self, seen: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
-        check_tokens(&seen.changes)?;
+    /// Checks all rules and returns the first violation.
+    pub fn check(&self, watched: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
+        check_tokens(&watched.changes)?;
         self.check_lock_holds(fault_windows)?;
-        self.check_leases(seen, fault_windows)
+        self.check_leases(watched, fault_windows)
     }
 
     /// Checks that the lock has one holder at a time, and that fencing tokens only grow.
@@ -108,27 +108,27 @@ impl ClaimRecords {
                 return Err(format!("two clients got the lock with the token {token}"));
             }
             if next.from < until && !has_clock_fault(fault_windows, pair[0].from.min(next.from), until) {
-                let early = until.since(next.from);
+                let overlap = until.since(next.from);
                 let next = next.token;
                 return Err(format!(
-                    "the lock with the token {next} was held {early} before the one with {token} ended"
+                    "the lock with the token {next} was held {overlap} before the one with {token} ended"
                 ));
             }
         }
         Ok(())
     }
 
-    fn check_leases(&self, seen: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
-        let deletions = seen.changes.iter().zip(&seen.arrived).filter(|(change, _)| change.value.is_none());
+    fn check_leases(&self, watched: &WatchedChanges, fault_windows: &[FaultWindow]) -> Result<(), String> {
+        let deletions = watched.changes.iter().zip(&watched.arrived).filter(|(change, _)| change.value.is_none());
         let deletions: BTreeMap<&[u8], (Revision, Time)> =
             deletions.map(|(change, arrived)| (&change.key[..], (change.revision, *arrived))).collect();
         for lease in &self.leases {
             let name = lease.keys[0].escape_ascii();
-            let ends: Vec<_> = lease.keys.iter().filter_map(|key| deletions.get(&key[..]).copied()).collect();
-            let [(revision, arrived), ..] = ends[..] else {
+            let key_deletions: Vec<_> = lease.keys.iter().filter_map(|key| deletions.get(&key[..]).copied()).collect();
+            let [(revision, arrived), ..] = key_deletions[..] else {
                 return Err(format!("the lease of {name} has never ended"));
             };
-            if ends.len() < lease.keys.len() || ends.iter().any(|(other, _)| *other != revision) {
+            if key_deletions.len() < lease.keys.len() || key_deletions.iter().any(|(other, _)| *other != revision) {
                 return Err(format!("the keys of one lease, such as {name}, were deleted at different revisions"));
             }
             if has_clock_fault(fault_windows, lease.sent, arrived) {
@@ -140,10 +140,10 @@ impl ClaimRecords {
             if ended_by < earliest {
                 return Err(format!("the lease of {name} ended {} too early", earliest.since(ended_by)));
             }
-            let Some(last) = lease.last else { continue };
-            let overlapping = fault_windows.iter().filter(|fault| fault.from < arrived && fault.until > last);
-            let latest =
-                overlapping.fold(last + lease.ttl + EXPIRY_DELAY_MAX, |at, fault| at + fault.until.since(fault.from));
+            let Some(last_refresh) = lease.last else { continue };
+            let overlapping = fault_windows.iter().filter(|fault| fault.from < arrived && fault.until > last_refresh);
+            let latest = overlapping
+                .fold(last_refresh + lease.ttl + EXPIRY_DELAY_MAX, |at, fault| at + fault.until.since(fault.from));
             if arrived > latest {
                 return Err(format!("the lease of {name} ended {} too late", arrived.since(latest)));
             }
@@ -179,7 +179,7 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
     Ok(())
 }
 
-/// The changes of keys for locks, leases and bursts. The history of the other clients does not contain them.
+/// Collects the changes to the keys of locks, leases and bursts, which the other clients' history omits.
 pub fn left_out(changes: &[Change]) -> LeftOut {
     let (mut left_out, mut keys) = (LeftOut::default(), BTreeSet::new());
     let is_left_out = |change: &&Change| {

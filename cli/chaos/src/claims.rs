@@ -2,7 +2,7 @@
 //!
 //! The holder of the lock writes with its fencing token. Some writes are sent after the lock was released, as if they
 //! had been delayed. Leases are refreshed a few times, and then left to expire. All clients record what they relied on;
-//! [`super::claim_rules`] compares that with the changes that the watches have shown.
+//! [`super::claim_rules`] compares that with the changes that the watches received.
 
 use crate::claim_rules::{ClaimRecords, GUARDED, LEASED, LOCK, LeaseUse, LockHold};
 use iosdb::exit::CommandError;
@@ -22,7 +22,7 @@ const LEASE_CLIENTS: usize = 3;
 const TIMEOUT: Span = Span::millis(1500);
 /// How long a client waits for the lock before it queues again.
 const LOCK_TIMEOUT: Span = Span::secs(5);
-/// Time between two checks whether the lock is still held.
+/// Interval between checks that the lock is still held.
 const POLL_INTERVAL: Span = Span::millis(5);
 /// Timeout for all locks and leases to expire after the last fault.
 const CLEANUP_TIMEOUT: Span = Span::secs(30);
@@ -81,39 +81,39 @@ impl Claims {
     /// waits until all their locks and leases have ended.
     pub fn finish(self, abandoned: bool) -> Result<ClaimRecords, String> {
         drop(self.stop_senders);
-        let mut all = ClaimRecords::default();
+        let mut merged = ClaimRecords::default();
         for thread in self.threads {
             let records = thread.join().map_err(|_| "a client with a lock or a lease has panicked".to_owned())?;
-            all.add(records.map_err(|error| format!("a client with a lock or a lease cannot go on: {error}"))?);
+            merged.add(records.map_err(|error| format!("a client with a lock or a lease cannot go on: {error}"))?);
         }
         if !abandoned {
             await_cleanup(&self.endpoints)?;
         }
-        Ok(all)
+        Ok(merged)
     }
 }
 
 fn await_cleanup(endpoints: &[String]) -> Result<(), String> {
     let store = Store::new(endpoints, TIMEOUT.into()).map_err(|error| error.to_string())?;
-    let (_open, stop_signal) = channel::<()>();
+    let (_stop_sender, stop_signal) = channel::<()>();
     let mut clock = Clock::default();
-    let limit = clock.now() + CLEANUP_TIMEOUT;
+    let deadline = clock.now() + CLEANUP_TIMEOUT;
     loop {
-        let left = [LOCK, LEASED].map(|prefix| store.range(prefix).keys());
+        let remaining = [LOCK, LEASED].map(|prefix| store.range(prefix).keys());
         let now = clock.now();
-        match left {
+        match remaining {
             [Ok(locks), Ok(leased)] if locks.is_empty() && leased.is_empty() => return Ok(()),
-            [Ok(locks), Ok(leased)] if now >= limit => {
+            [Ok(locks), Ok(leased)] if now >= deadline => {
                 let key = locks.iter().chain(&leased).next().expect("one is left").escape_ascii().to_string();
                 return Err(format!("{key} still exists {CLEANUP_TIMEOUT} after its client has ended"));
             }
-            _ if now >= limit => return Err("the keys of locks and leases cannot be read".to_owned()),
+            _ if now >= deadline => return Err("the keys of locks and leases cannot be read".to_owned()),
             _ => _ = stop_signal.recv_timeout(until(now, now + POLL_INTERVAL.times(20))),
         }
     }
 }
 
-/// Passes on the errors that faults cannot cause. All other errors are expected during faults, and become `None`.
+/// Propagates the errors that faults cannot cause. All other errors are expected during faults, and become `None`.
 fn ignore_transient<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
         Err(
@@ -218,24 +218,27 @@ impl ClaimClient {
     /// Refreshes a lease a few times. Then lets it expire, or revokes it.
     fn refresh(&mut self, lease: LeaseId, lease_use: &mut LeaseUse) -> Result<(), StoreError> {
         let interval = Span(lease_use.ttl.0 / 3);
-        let mut last = Some(self.clock.now());
+        let mut refresh_answered_at = Some(self.clock.now());
         for _ in 0..self.rng.random_range(0..6) {
             if !self.sleep_between(interval, interval) {
                 break;
             }
-            let sent = self.clock.now();
+            let refresh_sent_at = self.clock.now();
             match self.store.refresh(lease) {
-                Ok(true) => (lease_use.sent, last) = (sent, last.map(|_| self.clock.now())),
+                Ok(true) => {
+                    (lease_use.sent, refresh_answered_at) =
+                        (refresh_sent_at, refresh_answered_at.map(|_| self.clock.now()))
+                }
                 Ok(false) => {
                     lease_use.found_expired = Some(self.clock.now());
                     break;
                 }
                 // The refresh may still take effect at any time.
-                Err(StoreError::Unknown(_)) => last = None,
+                Err(StoreError::Unknown(_)) => refresh_answered_at = None,
                 refreshed => _ = ignore_transient(refreshed)?,
             }
         }
-        lease_use.last = last;
+        lease_use.last = refresh_answered_at;
         if self.rng.random_bool(0.3) {
             lease_use.revoked = Some(self.clock.now());
             ignore_transient(self.store.revoke(lease))?;

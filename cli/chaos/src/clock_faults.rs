@@ -1,9 +1,9 @@
 //! Clock jumps, injected with `faketime`, a library that changes the clocks that a process reads.
 //!
-//! The leader determines log time, so the member with the changed clock first becomes the leader. After a jump forward,
-//! either log time jumps too, or the leader steps down at once, because the other members or its disk appear to have
-//! been silent for the length of the jump. After a jump back, log time stops for a while, because a node never lets its
-//! own time go back.
+//! The leader determines log time, so the member whose clock will jump is first made the leader.
+//! After a jump forward, either log time jumps too, or the leader steps down at once, because the other members or its
+//! disk appear to have been silent for the length of the jump. After a jump back, log time stops for a while, because
+//! a node never lets its own time go back.
 
 use crate::{
     outcome::{FaultOutcome, RunError, failed},
@@ -21,7 +21,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The directories where packages install the library. The star stands for the name of the architecture.
+/// The directories where packages install the library. The `*` stands for the name of the architecture.
 const LIBRARY_DIRS: [&str; 4] =
     ["/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime"];
 const LIBRARY: &str = "libfaketimeMT.so.1";
@@ -50,11 +50,11 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.stop(id)?;
     cluster.start_with_env(id, &environment)?;
     cluster.await_recovery()?;
-    let (mut jumps, mut seen) = (Vec::new(), 0);
+    let (mut jumps, mut observed_jumps) = (Vec::new(), 0);
     for _ in 0..JUMPS {
         // After the previous jump the member may have stepped down.
-        let leads = make_leader(cluster, id)?;
-        let (before, stepped_down) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
+        let is_leader = make_leader(cluster, id)?;
+        let (before, step_downs) = ((cluster.now(), log_time(cluster, id)), count_step_downs(cluster, id));
         let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
         let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
         offset += jump;
@@ -62,27 +62,28 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         jumps.push(format!("{jump:+} s"));
         cluster.wait_between(PAUSE.0, PAUSE.1)?;
         let after = (cluster.now(), log_time(cluster, id));
-        seen += u64::from(leads && (is_jump(before, after, jump) || count_step_downs(cluster, id) > stepped_down));
+        observed_jumps +=
+            u64::from(is_leader && (is_jump(before, after, jump) || count_step_downs(cluster, id) > step_downs));
     }
     cluster.await_recovery()?;
     cluster.stop(id)?;
     cluster.start(id)?;
     let jumps = jumps.join(", ");
-    if seen == 0 {
+    if observed_jumps == 0 {
         return no_effect(format!("n{id}: {jumps}; log time did not follow, and it did not step down"));
     }
-    took_effect(format!("n{id}, the leader: {jumps}; log time followed {seen} of them, or it stepped down"))
+    took_effect(format!("n{id}, the leader: {jumps}; log time followed {observed_jumps} of them, or it stepped down"))
 }
 
 /// Whether log time shows a jump of `jump` seconds between `before` and `after`. Both are pairs of real time and log
 /// time.
 fn is_jump(before: (Time, Option<Time>), after: (Time, Option<Time>), jump: i64) -> bool {
     let (Some(from), Some(to)) = (before.1, after.1) else { return false };
-    let (passed, real) = (to.since(from), after.0.since(before.0));
+    let (log_elapsed, real_elapsed) = (to.since(from), after.0.since(before.0));
     match jump {
-        0.. => passed > real + Span::millis(jump as u64 * 900),
+        0.. => log_elapsed > real_elapsed + Span::millis(jump as u64 * 900),
         // Log time stops until the clock has reached its old value again.
-        _ => passed.0 < real.0 / 2,
+        _ => log_elapsed.0 < real_elapsed.0 / 2,
     }
 }
 
@@ -143,6 +144,6 @@ mod tests {
         assert!(!is_jump(at(10, 5), at(11, 6), 60), "an ordinary second");
         assert!(is_jump(at(10, 5), at(12, 5), -60));
         assert!(!is_jump(at(10, 5), at(12, 7), -60), "log time did not stop");
-        assert!(!is_jump((Time(1), None), at(12, 7), 1), "it does not lead");
+        assert!(!is_jump((Time(1), None), at(12, 7), 1), "the member is not the leader");
     }
 }

@@ -18,7 +18,7 @@ const FLIP_ATTEMPTS: usize = 30;
 /// Timeout for a member to refuse a wrong directory, or to report a damaged one.
 const REFUSAL_TIMEOUT: Span = Span::secs(20);
 /// The log message of a member with missing records.
-const LOST_MESSAGE: &str = "the disk lost records";
+const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
 
 /// Flips bits in the log or in a snapshot of a stopped member, until `ios fsck` finds the damage.
 pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
@@ -26,34 +26,34 @@ pub fn flip(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.stop(id)?;
     let data = cluster.members.get(id).data.clone();
     let mut flipped = 0;
-    let mut found = Vec::new();
+    let mut found_problems = Vec::new();
     for _ in 0..FLIP_ATTEMPTS {
         for _ in 0..cluster.rng.random_range(1..4) {
             flipped += usize::from(flip_one(cluster, &data)?);
         }
-        found = problems(&data)?;
-        if !found.is_empty() {
+        found_problems = problems(&data)?;
+        if !found_problems.is_empty() {
             break;
         }
     }
     restart_damaged(cluster, id)?;
-    match found.first() {
+    match found_problems.first() {
         Some(problem) => took_effect(format!("n{id}, {flipped} bits flipped: {problem}")),
         None => no_effect(format!("n{id}, {flipped} bits flipped, none of them in data that is still needed")),
     }
 }
 
-/// Flips one bit of a random byte that is not zero; returns false if the randomly chosen file has no such byte.
+/// Flips one bit of a random nonzero byte; returns false if the randomly chosen file has no such byte.
 fn flip_one(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
     let mut files = files_of(&data.join("log"))?;
     files.extend(files_of(&data.join("snap"))?);
     let Some(path) = files.get(cluster.rng.random_range(0..files.len().max(1))) else { return Ok(false) };
     let mut bytes = fs::read(path).map_err(|error| failed("read a file to be damaged", error))?;
-    let written: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-    if written.is_empty() {
+    let nonzero_offsets: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+    if nonzero_offsets.is_empty() {
         return Ok(false);
     }
-    let position = written[cluster.rng.random_range(0..written.len())];
+    let position = nonzero_offsets[cluster.rng.random_range(0..nonzero_offsets.len())];
     bytes[position] ^= 1 << cluster.rng.random_range(0..8);
     fs::write(path, bytes).map_err(|error| failed("damage a file", error))?;
     Ok(true)
@@ -87,26 +87,26 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
 
 /// Starts a damaged member. It must serve again, and report missing records in its process log.
 fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
-    let damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
+    let is_log_damaged = problems(&cluster.members.get(id).data)?.iter().any(|problem| problem.starts_with("log: "));
     cluster.start(id)?;
     cluster.require(RECOVERY_TIMEOUT, &format!("n{id} opens its damaged directory"), |cluster| {
         cluster.members.get_mut(id).exit_status().is_some() || cluster.members.get(id).status().is_some()
     })?;
     if cluster.members.get(id).status().is_none() {
-        let last = cluster.members.get(id).last_log_line();
+        let last_line = cluster.members.get(id).last_log_line();
         return Err(RunError::Violation(format!(
-            "n{id} does not start, although its peers can repair its data: {last}"
+            "n{id} does not start, although its peers can repair its data: {last_line}"
         )));
     }
     // Another thread writes the process log, so the member may answer before the message appears there.
-    let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_MESSAGE);
-    if damaged && !cluster.wait_until(REFUSAL_TIMEOUT, has_reported)? {
+    let has_reported = |cluster: &mut TestCluster| cluster.members.get(id).log().contains(LOST_RECORDS_MESSAGE);
+    if is_log_damaged && !cluster.wait_until(REFUSAL_TIMEOUT, has_reported)? {
         return Err(RunError::Violation(format!("n{id} does not report its damaged directory")));
     }
     Ok(())
 }
 
-/// Replaces the directory of a member by an older copy, which the other members must refuse. Then restores the
+/// Replaces the directory of a member with an older copy, which the other members must refuse. Then restores the
 /// directory.
 ///
 /// The others recognise an old copy because they have seen a later incarnation of the same disk. So the member must
@@ -151,29 +151,29 @@ pub fn emptied(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 }
 
 /// Starts a member that has no data. The member must exit with a usage error.
-fn expect_usage_error(cluster: &mut TestCluster, id: u8, why: &str) -> Result<(), RunError> {
-    expect_exit(cluster, id, Exit::Usage, why).map(drop)
+fn expect_usage_error(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Result<(), RunError> {
+    expect_exit(cluster, id, Exit::Usage, expected_text).map(drop)
 }
 
 /// Starts a member that the others must refuse, so that it exits. Returns its last log line.
-fn expect_refusal(cluster: &mut TestCluster, id: u8, why: &str) -> Result<String, RunError> {
-    expect_exit(cluster, id, Exit::Disk, why)
+fn expect_refusal(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Result<String, RunError> {
+    expect_exit(cluster, id, Exit::Disk, expected_text)
 }
 
-fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, why: &str) -> Result<String, RunError> {
+fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, expected_text: &str) -> Result<String, RunError> {
     cluster.start(id)?;
-    let mut ended = None;
+    let mut exit_status = None;
     cluster.require(REFUSAL_TIMEOUT, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
-        ended = cluster.members.get_mut(id).exit_status();
-        ended.is_some()
+        exit_status = cluster.members.get_mut(id).exit_status();
+        exit_status.is_some()
     })?;
-    let last = cluster.members.get(id).last_log_line();
-    let code = ended.and_then(|status| status.code());
-    if code == Some(exit as i32) && last.contains(why) {
-        return Ok(last);
+    let last_line = cluster.members.get(id).last_log_line();
+    let code = exit_status.and_then(|status| status.code());
+    if code == Some(exit as i32) && last_line.contains(expected_text) {
+        return Ok(last_line);
     }
     Err(RunError::Violation(format!(
-        "n{id} should exit with {} and report \"{why}\", but exited with {code:?}: {last}",
+        "n{id} should exit with {} and report \"{expected_text}\", but exited with {code:?}: {last_line}",
         exit as i32
     )))
 }

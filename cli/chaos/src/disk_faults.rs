@@ -20,7 +20,7 @@ use std::{
 
 /// Free space in bytes on the small disk after the data of the member has been copied to it.
 const FREE_SPACE: u64 = 6 << 20;
-/// Sizes of the writes that fill the disk. The last ones are small, so that not one byte stays free.
+/// Sizes of the writes that fill the disk. The last ones are small, so that no free byte remains.
 const CHUNK_SIZES: [usize; 3] = [1 << 20, 4096, 1];
 /// Timeout for the member to run out of disk space and report it.
 const FULL_DISK_TIMEOUT: Span = Span::secs(30);
@@ -28,7 +28,7 @@ const FULL_DISK_TIMEOUT: Span = Span::secs(30);
 const FULL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(3000));
 /// The log message of a member with a full disk.
 const FULL_MESSAGE: &str = "disk is full";
-/// The additional time of each sync of a stuck disk, and the shortest and longest duration of the fault.
+/// The delay added to each sync of a stuck disk, and the shortest and longest duration of the fault.
 const SYNC_DELAY: Span = Span::millis(1200);
 const STUCK_DURATION: (Span, Span) = (Span::millis(2500), Span::millis(4000));
 /// Timeout for a member under load to hit the injected error and stop.
@@ -77,11 +77,11 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     copy_directory(&original, &data)?;
     cluster.members.get_mut(id).data = data.clone();
     cluster.start(id)?;
-    let outcome = fill(cluster, id, &mount_point.join("filler"));
+    let outcome = fill_and_free(cluster, id, &mount_point.join("filler"));
     if outcome.is_err() {
         // The small disk will be unmounted, so copy its data elsewhere for later analysis.
-        let kept = cluster.members.root().join(format!("n{id}-full"));
-        copy_directory(&data, &kept)?;
+        let saved_copy = cluster.members.root().join(format!("n{id}-full"));
+        copy_directory(&data, &saved_copy)?;
     }
     let full_for = outcome?;
     cluster.stop(id)?;
@@ -100,7 +100,7 @@ pub fn full_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Fills the disk, waits until the member reports it, and frees the space again. Returns how long the disk stayed full
 /// after the report; `None` if there was no report.
-fn fill(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>, RunError> {
+fn fill_and_free(cluster: &mut TestCluster, id: u8, filler: &Path) -> Result<Option<Span>, RunError> {
     cluster.await_recovery()?;
     let mut file = File::create(filler).map_err(|error| failed("fill a disk", error))?;
     for size in CHUNK_SIZES {
@@ -139,13 +139,14 @@ impl Strace {
         };
         let mut strace = Self { child, trace };
         // The member is under load, so strace soon sees system calls, unless it cannot attach and exits.
-        let is_settled = cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
-        if strace.injections() > 0 || !is_settled {
+        let has_exited_or_injected =
+            cluster.wait_until(ANSWER_TIMEOUT, |_| strace.has_ended() || strace.injections() > 0)?;
+        if strace.injections() > 0 || !has_exited_or_injected {
             return Ok(Ok(strace));
         }
         let errors = strace.child.stderr.take().and_then(|mut stderr| std::io::read_to_string(&mut stderr).ok());
-        let last = errors.as_deref().and_then(|text| text.trim().lines().last()).unwrap_or("no message");
-        Ok(Err(format!("strace cannot trace a member: {last}")))
+        let last_line = errors.as_deref().and_then(|text| text.trim().lines().last()).unwrap_or("no message");
+        Ok(Err(format!("strace cannot trace a member: {last_line}")))
     }
 
     fn has_ended(&mut self) -> bool {
@@ -160,10 +161,10 @@ impl Strace {
 
     /// Ends the fault; the member continues.
     fn detach(mut self) {
-        self.end();
+        self.terminate();
     }
 
-    fn end(&mut self) {
+    fn terminate(&mut self) {
         if !self.has_ended() {
             let pid = rustix::process::Pid::from_child(&self.child);
             // SIGTERM makes strace detach cleanly. An error means that it has already ended.
@@ -175,12 +176,12 @@ impl Strace {
 
 impl Drop for Strace {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 
-/// The system calls and the errors injected into them. If an entry has a message, the member must stop and log it. The
-/// other errors may be temporary, so the member must wait until they pass.
+/// The system calls and the errors injected into them. If an entry has a message, the member must log it and stop. The
+/// other errors may be temporary, so the member must wait until they clear.
 const INJECTED_ERRORS: [(&str, &str, Option<&str>); 4] = [
     ("fdatasync", "EIO", Some("input/output error")),
     ("pwrite64", "EIO", Some("input/output error")),
@@ -212,25 +213,28 @@ pub fn disk_error(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         cluster.await_recovery()?;
         return took_effect(format!("{victim}: {injections} {call} failed with {error}, and it went on"));
     };
-    let mut ended = None;
+    let mut exit_status = None;
     let condition = format!("{victim} stops after {call} failed with {error}");
     cluster.require(EXIT_TIMEOUT, &condition, |cluster| {
-        ended = cluster.members.get_mut(id).exit_status();
-        ended.is_some()
+        exit_status = cluster.members.get_mut(id).exit_status();
+        exit_status.is_some()
     })?;
-    let code = ended.and_then(|status| status.code());
-    let last = cluster.members.get(id).last_log_line();
+    let code = exit_status.and_then(|status| status.code());
+    let last_line = cluster.members.get(id).last_log_line();
     let injections = strace.injections();
     strace.detach();
-    if code != Some(Exit::Disk as i32) || !last.contains(message) {
-        let wanted = Exit::Disk as i32;
+    if code != Some(Exit::Disk as i32) || !last_line.contains(message) {
+        let expected_code = Exit::Disk as i32;
         return Err(RunError::Violation(format!(
-            "{victim}: {call} failed, it ended with {code:?}, not {wanted}: {last}"
+            "{victim}: {call} failed, it ended with {code:?}, not {expected_code}: {last_line}"
         )));
     }
     cluster.wait_between(Span::millis(100), Span::millis(1500))?;
     cluster.start(id)?;
-    took_effect(format!("{victim}: {injections} {call} failed with {error}, exit code {}: {last}", Exit::Disk as i32))
+    took_effect(format!(
+        "{victim}: {injections} {call} failed with {error}, exit code {}: {last_line}",
+        Exit::Disk as i32
+    ))
 }
 
 /// Makes every sync of a member take [`SYNC_DELAY`] longer for a while.

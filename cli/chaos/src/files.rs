@@ -8,11 +8,11 @@ use std::{
 
 /// The paths in a directory, sorted by name.
 pub fn files_of(directory: &Path) -> Result<Vec<PathBuf>, RunError> {
-    let unreadable = |error| failed(&format!("list {}", directory.display()), error);
-    let entries = fs::read_dir(directory).map_err(unreadable)?;
+    let list_error = |error| failed(&format!("list {}", directory.display()), error);
+    let entries = fs::read_dir(directory).map_err(list_error)?;
     let mut paths = Vec::new();
     for entry in entries {
-        paths.push(entry.map_err(unreadable)?.path());
+        paths.push(entry.map_err(list_error)?.path());
     }
     paths.sort();
     Ok(paths)

@@ -1,8 +1,8 @@
 //! The load: clients that send random operations on a few keys, and record every call and result in a history.
 //!
 //! The histories of all clients are merged and checked for linearizability by the simulator's checker. Every twentieth
-//! operation of a client puts a new key that is never written again; at the end all such keys whose put was
-//! acknowledged must exist.
+//! operation of a client puts a new key that is never written again; if that put was acknowledged, the key must
+//! exist at the end.
 
 use crate::{
     arguments::Chaos,
@@ -103,7 +103,7 @@ pub struct Observations {
     pub longest_gap: (Span, Time),
     /// The changes that every watch received, or a violation found by comparing the watches.
     pub watched: Result<WatchedChanges, String>,
-    /// What the clients with locks and leases have recorded, or the violation that they have seen.
+    /// The records of the lock and lease clients, or a violation that one of them saw.
     pub claimed: Result<ClaimRecords, String>,
 }
 
@@ -139,30 +139,30 @@ impl Load {
 
     /// Whether a client thread has ended early.
     pub fn has_ended(&self) -> bool {
-        let claims = self.others.as_ref().is_some_and(|(claims, _)| claims.has_ended());
-        claims || self.threads.iter().any(JoinHandle::is_finished)
+        let claims_ended = self.others.as_ref().is_some_and(|(claims, _)| claims.has_ended());
+        claims_ended || self.threads.iter().any(JoinHandle::is_finished)
     }
 
     /// Stops the load, checks that all acknowledged keys exist, and returns the results. All faults must have ended.
-    /// With `abandoned` the keys are not checked.
+    /// If `abandoned` is set, the keys are not checked.
     pub fn finish(&mut self, abandoned: bool) -> Result<Observations, CommandError> {
         self.shared.abandoned.store(abandoned, Ordering::Release);
         let counts = self.counts();
         let longest_gap = self.shared.gaps().longest();
         self.shared.stop.store(true, Ordering::Release);
         self.stop_senders.clear();
-        let (mut parts, mut lost, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut histories, mut lost, mut kept) = (Vec::new(), Vec::new(), Vec::new());
         for thread in std::mem::take(&mut self.threads) {
-            let work = thread.join().map_err(|_| CommandError::system("go on", "a client has panicked"))??;
-            parts.push(work.history);
-            lost.extend(work.lost);
-            kept.extend(work.kept);
+            let record = thread.join().map_err(|_| CommandError::system("go on", "a client has panicked"))??;
+            histories.push(record.history);
+            lost.extend(record.lost);
+            kept.extend(record.kept);
         }
         let (claims, watchers) = self.others.take().expect("the load finishes once");
         let claimed = claims.finish(abandoned);
         let watched = watchers.finish(&kept, abandoned);
         let left_out = watched.as_ref().map(|seen| left_out(&seen.changes)).unwrap_or_default();
-        let history = History::merge(parts, &left_out);
+        let history = History::merge(histories, &left_out);
         Ok(Observations { history, lost, kept: kept.len(), counts, longest_gap, watched, claimed })
     }
 }
@@ -232,18 +232,18 @@ impl Worker {
         stop_signal: &Receiver<()>,
     ) -> Result<ClientRecord, CommandError> {
         while !self.shared.stop.load(Ordering::Acquire) && self.count < operations_max {
-            let next = self.clock.now() + interval;
+            let next_due = self.clock.now() + interval;
             self.run_operation()?;
             // Nothing is ever sent on this channel: this sleeps until the next operation is due, or until the sender is
             // dropped.
-            let _ = stop_signal.recv_timeout(until(self.clock.now(), next));
+            let _ = stop_signal.recv_timeout(until(self.clock.now(), next_due));
         }
         // The sender is dropped after the last fault. A client that has finished early waits here until then.
         let _ = stop_signal.recv();
         let mut lost = Vec::new();
         let keys_to_check = if self.shared.abandoned.load(Ordering::Acquire) { Vec::new() } else { self.kept.clone() };
         for key in keys_to_check {
-            if !self.contains(&key)? {
+            if !self.key_exists(&key)? {
                 lost.push(key);
             }
         }
@@ -253,10 +253,10 @@ impl Worker {
     /// Sends one random operation and counts its outcome.
     fn run_operation(&mut self) -> Result<(), CommandError> {
         self.count += 1;
-        let kept = self.count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.count));
-        let request = match &kept {
+        let kept_key = self.count.is_multiple_of(20).then(|| format!("kept/{}/{}", self.number, self.count));
+        let request = match &kept_key {
             Some(key) => vec![Verb::Put { key: key.as_str().into(), value: "here".into() }],
-            None => self.choose(),
+            None => self.random_request(),
         };
         let mode = match self.rng.random_range(0..10) {
             0..2 => ReadMode::Participant,
@@ -264,32 +264,32 @@ impl Worker {
             _ => ReadMode::Leader,
         };
         let needs_quorum = mode != ReadMode::Stale || request.iter().any(Verb::writes);
-        let has_short_timeout = kept.is_none() && self.rng.random_bool(0.2);
+        let has_short_timeout = kept_key.is_none() && self.rng.random_bool(0.2);
         let timeout = if has_short_timeout { SHORT_TIMEOUT } else { TIMEOUT };
-        let count = match self.ask(request, mode, timeout)? {
+        let counter = match self.ask(request, mode, timeout)? {
             history::Outcome::Done { .. } => {
                 if needs_quorum {
                     self.shared.gaps().answered(self.clock.now());
                 }
-                self.kept.extend(kept);
+                self.kept.extend(kept_key);
                 &self.shared.done
             }
             history::Outcome::NotDone => &self.shared.not_done,
             history::Outcome::Unknown => &self.shared.unknown,
         };
-        count.fetch_add(1, Ordering::AcqRel);
+        counter.fetch_add(1, Ordering::AcqRel);
         Ok(())
     }
 
-    fn choose(&mut self) -> Vec<Verb> {
+    fn random_request(&mut self) -> Vec<Verb> {
         let key: Data = format!("k{}", self.rng.random_range(0..KEYS)).as_str().into();
         let value: Data = format!("{}-{}", self.number, self.count).as_str().into();
         match self.rng.random_range(0..20) {
             0..7 => vec![Verb::Get { key }],
             7..12 => vec![Verb::Put { key, value }],
             12..15 => {
-                let (writer, back) = (self.rng.random_range(0..self.clients), self.rng.random_range(0..5));
-                let expected = format!("{writer}-{}", self.count.saturating_sub(back));
+                let (writer, lag) = (self.rng.random_range(0..self.clients), self.rng.random_range(0..5));
+                let expected = format!("{writer}-{}", self.count.saturating_sub(lag));
                 vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
             15 => vec![Verb::Delete { key }],
@@ -301,9 +301,9 @@ impl Worker {
     }
 
     /// Whether a key exists. Retries the read until it succeeds; returns false on timeout.
-    fn contains(&mut self, key: &str) -> Result<bool, CommandError> {
-        let limit = self.clock.now() + LOOKUP_TIMEOUT;
-        while self.clock.now() < limit {
+    fn key_exists(&mut self, key: &str) -> Result<bool, CommandError> {
+        let deadline = self.clock.now() + LOOKUP_TIMEOUT;
+        while self.clock.now() < deadline {
             let exists = vec![Verb::Exists { key: key.into() }];
             if let history::Outcome::Done { answers, .. } = self.ask(exists, ReadMode::Leader, TIMEOUT)? {
                 return Ok(matches!(answers[..], [history::Answer::Exists { there: true, .. }]));

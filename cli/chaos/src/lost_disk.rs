@@ -23,7 +23,7 @@ const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
-    let old = await_voter(cluster, id, None)?;
+    let old_disk = await_voter(cluster, id, None)?;
     kill_member(cluster, id)?;
     let data = cluster.members.get(id).data.clone();
     fs::remove_dir_all(&data).map_err(|error| failed(&format!("remove {}", data.display()), error))?;
@@ -35,27 +35,27 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         others.iter().all(has_noticed)
     })?;
     cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
-    let running = cluster.members.get(others[0]).client;
-    cluster.members.get_mut(id).start(&["--join", &running.to_string(), "--replace"], &[])?;
-    let new = await_voter(cluster, id, Some(old))?;
-    took_effect(format!("{victim} lost disk {old}, and disk {new} votes instead"))
+    let join_address = cluster.members.get(others[0]).client;
+    cluster.members.get_mut(id).start(&["--join", &join_address.to_string(), "--replace"], &[])?;
+    let new_disk = await_voter(cluster, id, Some(old_disk))?;
+    took_effect(format!("{victim} lost disk {old_disk}, and disk {new_disk} votes instead"))
 }
 
 /// Waits until member `id` is a voter, and all members agree on its disk, which must differ from `lost`. Returns that
 /// disk.
 fn await_voter(cluster: &mut TestCluster, id: u8, lost: Option<DiskNonce>) -> Result<DiskNonce, RunError> {
-    let (mut agreed, mut ended) = (None, None);
+    let (mut agreed, mut exit_error) = (None, None);
     let disk = if lost.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;
         // The member removes its joining marker once it is a voter.
-        let votes = !Directory::is_joining(&members.get(id).data);
-        let own = disk_of(members.get(id), id).filter(|disk| votes && Some(*disk) != lost);
-        agreed = own.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own));
-        ended = members.check().err();
-        agreed.is_some() || ended.is_some()
+        let is_voter = !Directory::is_joining(&members.get(id).data);
+        let own_disk = disk_of(members.get(id), id).filter(|disk| is_voter && Some(*disk) != lost);
+        agreed = own_disk.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own_disk));
+        exit_error = members.check().err();
+        agreed.is_some() || exit_error.is_some()
     })?;
-    agreed.ok_or_else(|| RunError::Violation(ended.expect("one of the two ended the wait").to_string()))
+    agreed.ok_or_else(|| RunError::Violation(exit_error.expect("one of the two ended the wait").to_string()))
 }
 
 /// The voting disk of member `id`, as far as `member` knows; `None` if `member` does not answer.

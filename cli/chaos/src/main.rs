@@ -12,8 +12,8 @@
 //! linearizable, all watches must have received the same changes exactly once, and locks and leases must have kept
 //! their guarantees.
 //!
-//! The seed decides the faults and their targets. Everything else depends on real time, so a seed repeats the faults
-//! but not the run. Only the simulator repeats a run exactly.
+//! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
+//! faults but not the run. Only the simulator reproduces a run exactly.
 //!
 //! Two subcommands run benchmarks instead of injecting faults: [`abuse`] adds badly behaved clients, and [`overload`]
 //! sends more writes than the cluster can handle.
@@ -95,7 +95,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    // The members are processes of this program, so they always run the code under test, never an older build.
+    // The members are started from this same binary, so they run the code under test, never an older build.
     if std::env::args_os().nth(1).is_some_and(|word| word == "serve" || word == "init") {
         return iosdb::main();
     }

@@ -1,4 +1,4 @@
-//! Prepares members whose connections with each other lead through the relay. Clients connect directly.
+//! Prepares members whose peer connections go through the relay. Clients connect directly.
 
 use crate::relay::Relay;
 use iosdb::{exit::CommandError, own_path};

@@ -11,9 +11,9 @@ use rand::{Rng, seq::SliceRandom};
 /// Shortest and longest duration of a network fault.
 const DURATION: (Span, Span) = (Span::millis(500), Span::millis(4000));
 /// Shortest and longest duration of `stall`. It stays short because the whole cluster is unavailable meanwhile.
-const STALL: (Span, Span) = (Span::millis(200), Span::millis(1500));
-/// The limit of a narrow link in bytes per second, which is less than the load needs.
-const NARROW_LINK: u64 = 100_000;
+const STALL_DURATION: (Span, Span) = (Span::millis(200), Span::millis(1500));
+/// The bandwidth of a narrow link in bytes per second, which is less than the load needs.
+const NARROW_LINK_RATE: u64 = 100_000;
 
 /// Splits the members into two groups that cannot communicate.
 pub fn partition(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
@@ -37,8 +37,8 @@ pub fn one_way(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Holds back or drops all bytes on the links in `cut` for a while. `links` describes them in the report.
 fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Result<FaultOutcome, RunError> {
-    let lost = cluster.rng.random_bool(0.5);
-    let delivery = if lost { Delivery::Drop } else { Delivery::Hold };
+    let drops_bytes = cluster.rng.random_bool(0.5);
+    let delivery = if drops_bytes { Delivery::Drop } else { Delivery::Hold };
     let before = cluster.relay.stats();
     cut.iter()
         .for_each(|(from, to)| cluster.relay.set(*from, *to, LinkConditions { delivery, ..LinkConditions::default() }));
@@ -46,7 +46,7 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Resu
     cluster.relay.heal();
     let (length, after) = (length?, cluster.relay.stats());
     let bytes = (after.lost - before.lost) + (after.held - before.held);
-    let effect = if lost { "lost" } else { "held" };
+    let effect = if drops_bytes { "lost" } else { "held" };
     if bytes == 0 {
         no_effect(format!("nothing was sent {links}"))
     } else {
@@ -58,7 +58,7 @@ fn cut_links(cluster: &mut TestCluster, cut: Vec<(u8, u8)>, links: &str) -> Resu
 pub fn stall(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let before = cluster.relay.stats().held;
     set_all_links(cluster, |_| LinkConditions { delivery: Delivery::Hold, ..LinkConditions::default() });
-    let length = cluster.wait_between(STALL.0, STALL.1);
+    let length = cluster.wait_between(STALL_DURATION.0, STALL_DURATION.1);
     cluster.relay.heal();
     let (length, bytes) = (length?, cluster.relay.stats().held - before);
     if bytes == 0 {
@@ -87,7 +87,7 @@ pub fn slow_all_links(cluster: &mut TestCluster) {
     set_all_links(cluster, |cluster| LinkConditions {
         delay: Span::millis(cluster.rng.random_range(1..=30)),
         jitter: Span::millis(cluster.rng.random_range(0..=30)),
-        bytes_per_second: cluster.rng.random_bool(0.5).then_some(NARROW_LINK),
+        bytes_per_second: cluster.rng.random_bool(0.5).then_some(NARROW_LINK_RATE),
         ..LinkConditions::default()
     });
 }

@@ -37,7 +37,7 @@ impl From<LaunchError> for RunError {
     }
 }
 
-/// An error of the operating system. `action` is the failed action, as in "list a directory".
+/// Wraps an operating system error. `action` is the failed action, as in "list a directory".
 pub fn failed(action: &str, error: impl std::fmt::Display) -> RunError {
     RunError::Failed(CommandError::system(action, error))
 }

@@ -14,28 +14,28 @@ use rand::Rng;
 use std::ops::RangeInclusive;
 
 /// The size range of one large value, in bytes.
-const VALUE: RangeInclusive<usize> = 50_000..=250_000;
+const VALUE_SIZE: RangeInclusive<usize> = 50_000..=250_000;
 /// The total bytes of a burst when there is no bottleneck. The watchers keep all values until the end of the run.
 const BURST_BYTES: usize = 4_000_000;
 /// The bytes per second of a narrow link or a slow disk. A burst is one second's worth of bytes.
-const BOTTLENECK: RangeInclusive<u64> = 1_000_000..=2_500_000;
+const BOTTLENECK_RATE: RangeInclusive<u64> = 1_000_000..=2_500_000;
 
 /// Writes many large values at once.
 pub fn burst(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     match write_burst(cluster, BURST_BYTES)? {
-        (0, burst) => no_effect(burst),
-        (_, burst) => took_effect(burst),
+        (0, summary) => no_effect(summary),
+        (_, summary) => took_effect(summary),
     }
 }
 
 /// Limits the bandwidth of all links, and writes a burst.
 pub fn narrow_link(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    let (rate, before) = (cluster.rng.random_range(BOTTLENECK), cluster.relay.stats().throttled);
+    let (rate, before) = (cluster.rng.random_range(BOTTLENECK_RATE), cluster.relay.stats().throttled);
     cluster.relay.limit(Some(rate));
-    let (_, burst) = write_burst(cluster, rate as usize)?;
+    let (_, summary) = write_burst(cluster, rate as usize)?;
     match cluster.relay.stats().throttled - before {
         0 => no_effect("nothing was sent"),
-        bytes => took_effect(format!("{bytes} bytes passed links of {} kB/s; {burst}", rate / 1000)),
+        bytes => took_effect(format!("{bytes} bytes passed links of {} kB/s; {summary}", rate / 1000)),
     }
 }
 
@@ -50,27 +50,27 @@ pub fn slow_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         cluster.start_with_env(id, &disks.environment(id))?;
         cluster.await_recovery()?;
     }
-    let rate = cluster.rng.random_range(BOTTLENECK);
+    let rate = cluster.rng.random_range(BOTTLENECK_RATE);
     disks.limit(Some(rate))?;
     let written = write_burst(cluster, rate as usize);
     // The throttling library stays loaded until a member restarts, but does nothing without a limit.
     disks.limit(None)?;
-    let (_, burst) = written?;
+    let (_, summary) = written?;
     match disks.throttled()? {
         0 => no_effect("no write was slowed down: a statically linked program ignores LD_PRELOAD"),
-        bytes => took_effect(format!("{bytes} bytes went to disks of {} kB/s; {burst}", rate / 1000)),
+        bytes => took_effect(format!("{bytes} bytes went to disks of {} kB/s; {summary}", rate / 1000)),
     }
 }
 
 /// Writes about `bytes` bytes at once and waits for all outcomes. Returns the number of values that were written, and
 /// a description.
 fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String), RunError> {
-    let value = vec![b'x'; cluster.rng.random_range(VALUE)];
+    let value = vec![b'x'; cluster.rng.random_range(VALUE_SIZE)];
     let count = bytes / value.len();
     let put = encode(&[Operation::put(BURST, &value)]).expect("it is within the limits");
     let client = Driver::new(&cluster.members.endpoints(), ClientOptions::default().into());
     let mut client = client.map_err(|error| failed("make a client", error))?;
-    let begun = cluster.now();
+    let started_at = cluster.now();
     let deadline = client.now() + ANSWER_TIMEOUT;
     (0..count).for_each(|_| _ = client.submit(ExecutionMode::Write, put.clone(), deadline));
     let mut outcomes = Vec::new();
@@ -78,14 +78,14 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
         client.turn(None).map_err(|error| failed("wait for answers", error))?;
         outcomes.extend(client.completions().map(|completion| completion.outcome));
     }
-    let took = format_span(cluster.now().since(begun));
+    let elapsed = format_span(cluster.now().since(started_at));
     let deadline = client.now() + ANSWER_TIMEOUT;
     client.close(deadline).map_err(|error| failed("close a client", error))?;
     let done = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
-    let burst = format!("{done} of {count} values of {} kB written in {took}", value.len() / 1000);
+    let summary = format!("{done} of {count} values of {} kB written in {elapsed}", value.len() / 1000);
     // A cluster may refuse a write, but it must answer.
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Unknown { .. })) {
-        return Err(RunError::Violation(format!("writes of a burst got no answer: {burst}")));
+        return Err(RunError::Violation(format!("writes of a burst got no answer: {summary}")));
     }
-    Ok((done, burst))
+    Ok((done, summary))
 }

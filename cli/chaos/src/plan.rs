@@ -1,4 +1,4 @@
-//! The faults and their order: each cycle has every fault once, shuffled by the seed.
+//! The faults and their order: each cycle contains every fault once, in an order set by the seed.
 
 use iosdb_core::closest_name;
 use rand::seq::SliceRandom;
@@ -28,7 +28,7 @@ pub enum Fault {
     Stall,
     /// Links have delay, jitter and little bandwidth.
     Slow,
-    /// Connections between members are closed again and again.
+    /// Connections between members are closed repeatedly.
     Reset,
     /// Bits in the files of a stopped member are flipped.
     Flip,

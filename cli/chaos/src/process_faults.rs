@@ -8,8 +8,8 @@ use iosdb_core::Span;
 use rustix::process::Signal;
 use std::os::unix::process::ExitStatusExt;
 
-const KILL: i32 = 9;
-/// Shortest and longest time between the end of a process and its restart.
+const SIGKILL: i32 = 9;
+/// Shortest and longest time between a process's exit and its restart.
 const DOWNTIME: (Span, Span) = (Span::millis(100), Span::millis(2500));
 /// Shortest and longest pause: from less than one election timeout to several.
 const PAUSE: (Span, Span) = (Span::millis(300), Span::millis(3000));
@@ -35,7 +35,7 @@ pub fn kill_all(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 /// Kills a member. It is a violation if the member had already exited.
 pub fn kill_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
     match cluster.members.get_mut(id).kill().and_then(|status| status.signal()) {
-        Some(KILL) => Ok(()),
+        Some(SIGKILL) => Ok(()),
         other => Err(RunError::Violation(format!("n{id} ended before it was killed (signal {other:?})"))),
     }
 }

@@ -37,9 +37,9 @@ const QUEUE_MAX: usize = 64;
 /// The receive buffer of the proxy's sockets. Without a fixed size, the kernel lets it grow to megabytes.
 const RECEIVE_BUFFER: usize = 64 << 10;
 /// If the thread of a throttled link wakes up late, the link makes up for at most this much lost time.
-const CATCH_UP: Span = Span::millis(2);
-/// Timeout for connecting to a member. It is rarely needed: without a process the connection is refused at once, and
-/// for a paused process the kernel accepts it.
+const CATCH_UP_MAX: Span = Span::millis(2);
+/// Timeout for connecting to a member. It rarely expires: if the member is down, the connection is refused at once,
+/// and if it is paused, the kernel accepts the connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a link does with the bytes it receives.
@@ -64,7 +64,7 @@ pub struct LinkConditions {
     pub bytes_per_second: Option<u64>,
 }
 
-/// Counters of a link since the start.
+/// The cumulative counters of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LinkStats {
     /// Chunks that waited because of a delay.
@@ -105,7 +105,7 @@ struct LinkState {
     free_at: Time,
 }
 
-/// The next step for a queued chunk.
+/// What to do with a queued chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ChunkAction {
     Pass,
@@ -131,12 +131,12 @@ impl Link {
         self.changed.notify_all();
     }
 
-    /// Waits for the time that `bytes` bytes need at the link's bandwidth, or until the limit is lifted.
+    /// Waits as long as it takes to send `bytes` bytes at the link's bandwidth, or until the limit is lifted.
     fn throttle(&self, clock: &mut Clock, bytes: u64) {
         let mut state = self.state();
         let Some(speed) = state.conditions.bytes_per_second else { return };
         let now = clock.now();
-        let begins = state.free_at.max(Time(now.0.saturating_sub(CATCH_UP.0)));
+        let begins = state.free_at.max(Time(now.0.saturating_sub(CATCH_UP_MAX.0)));
         state.free_at = begins + Span(bytes * 1_000_000_000 / speed.max(1));
         state.stats.throttled += bytes;
         let wait = until(now, state.free_at.max(now));
@@ -233,7 +233,7 @@ impl Relay {
                     resets: AtomicU64::new(0),
                 });
                 let serving = pair.clone();
-                thread(move || serving.serve(&socket))?;
+                spawn_thread(move || serving.serve(&socket))?;
                 pairs.push(pair);
             }
         }
@@ -315,27 +315,28 @@ impl PairProxy {
                 return;
             }
             // On an error the connection is closed at once, and the member connects again.
-            let Ok(near) = accepted else { continue };
-            let Ok(far) = TcpStream::connect_timeout(&self.target, CONNECT_TIMEOUT) else { continue };
-            if let Err(error) = self.join(near, far) {
+            let Ok(dialer_end) = accepted else { continue };
+            let Ok(listener_end) = TcpStream::connect_timeout(&self.target, CONNECT_TIMEOUT) else { continue };
+            if let Err(error) = self.forward(dialer_end, listener_end) {
                 tracing::warn!(%error, "a connection could not be relayed");
             }
         }
     }
 
     /// Starts forwarding bytes in both directions, until one end closes.
-    fn join(&self, near: TcpStream, far: TcpStream) -> io::Result<()> {
-        for end in [&near, &far] {
+    fn forward(&self, dialer_end: TcpStream, listener_end: TcpStream) -> io::Result<()> {
+        for end in [&dialer_end, &listener_end] {
             end.set_nodelay(true)?;
             set_socket_recv_buffer_size(end, RECEIVE_BUFFER)?;
         }
-        let connection = Arc::new(RelayedConnection { ends: [near, far], closed: AtomicBool::new(false) });
+        let connection =
+            Arc::new(RelayedConnection { ends: [dialer_end, listener_end], closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
             let (link, reading, writing) = (self.links[direction].clone(), connection.clone(), connection.clone());
-            let reader = link.clone();
-            thread(move || reading.read(direction, &reader, &queue))?;
-            thread(move || writing.write(direction, &link, &chunks))?;
+            let reader_link = link.clone();
+            spawn_thread(move || reading.read(direction, &reader_link, &queue))?;
+            spawn_thread(move || writing.write(direction, &link, &chunks))?;
         }
         let mut connections = self.connections();
         connections.retain(|connection| !connection.closed.load(Ordering::Acquire));
@@ -363,11 +364,11 @@ impl RelayedConnection {
     }
 
     fn write(&self, direction: usize, link: &Link, chunks: &Receiver<(Time, Vec<u8>)>) {
-        let (mut clock, mut gap) = (Clock::default(), false);
+        let (mut clock, mut has_gap) = (Clock::default(), false);
         while let Ok((due, bytes)) = chunks.recv() {
             match link.next_action(&mut clock, due, bytes.len() as u64, &self.closed) {
-                ChunkAction::Drop => gap = true,
-                ChunkAction::Pass if !gap && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
+                ChunkAction::Drop => has_gap = true,
+                ChunkAction::Pass if !has_gap && (&self.ends[1 - direction]).write_all(&bytes).is_ok() => {}
                 ChunkAction::Pass | ChunkAction::Close => break,
             }
         }
@@ -376,7 +377,7 @@ impl RelayedConnection {
     }
 }
 
-fn thread(body: impl FnOnce() + Send + 'static) -> io::Result<()> {
+fn spawn_thread(body: impl FnOnce() + Send + 'static) -> io::Result<()> {
     std::thread::Builder::new().name("relay".to_owned()).spawn(body).map(drop)
 }
 

@@ -57,8 +57,8 @@ pub fn run(global: &Global, chaos: &Chaos) -> Result<Exit, CommandError> {
     };
     let began = cluster.now();
     let mut rounds = Vec::new();
-    let ended = inject_faults(chaos, &mut cluster, &mut rounds);
-    let report = evaluate(chaos, seed, cluster, began, rounds, ended)?;
+    let injection_result = inject_faults(chaos, &mut cluster, &mut rounds);
+    let report = evaluate(chaos, seed, cluster, began, rounds, injection_result)?;
     report.print(global)?;
     if report.saved_in.is_none() {
         fs::remove_dir_all(&root)
@@ -88,15 +88,15 @@ fn set_up(chaos: &Chaos, seed: u64, root: &Path) -> Result<TestCluster, RunError
     cluster.await_first_leader().map(|()| cluster)
 }
 
-/// Injects one fault after the other, until the time is over or the plan is finished.
+/// Injects one fault after the other, until the time is up or the plan is finished.
 fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<FaultRecord>) -> Result<(), RunError> {
     let mut plan = Plan::new(&chaos.faults, chaos.cycles);
-    let first = cluster.now();
+    let started_at = cluster.now();
     cluster.await_recovery()?;
-    while chaos.cycles.is_some() || cluster.now() < first + chaos.length {
+    while chaos.cycles.is_some() || cluster.now() < started_at + chaos.length {
         let Some(fault) = plan.next(&mut cluster.rng) else { break };
         let began = cluster.now();
-        notice(format_args!("{:>8}  {fault}", seconds(began.since(first))));
+        notice(format_args!("{:>8}  {fault}", seconds(began.since(started_at))));
         let outcome = inject(fault, cluster)?;
         cluster.relay.heal();
         cluster.await_recovery()?;
@@ -106,7 +106,7 @@ fn inject_faults(chaos: &Chaos, cluster: &mut TestCluster, rounds: &mut Vec<Faul
             FaultOutcome::NoEffect(why) => format!("without effect: {why}"),
             FaultOutcome::Skipped(why) => format!("skipped: {why}"),
         };
-        notice(format_args!("{:>8}  {fault:13} {result}", seconds(recovered.since(first))));
+        notice(format_args!("{:>8}  {fault:13} {result}", seconds(recovered.since(started_at))));
         rounds.push(FaultRecord { fault, began, recovered, outcome });
     }
     Ok(())
@@ -149,17 +149,17 @@ fn evaluate(
     mut cluster: TestCluster,
     began: Time,
     rounds: Vec<FaultRecord>,
-    ended: Result<(), RunError>,
+    injection_result: Result<(), RunError>,
 ) -> Result<Report, CommandError> {
     let lasted = cluster.now().since(began);
     cluster.relay.heal();
-    let observed = cluster.load.finish(ended.is_err())?;
+    let observed = cluster.load.finish(injection_result.is_err())?;
     let (linearizability, mut end) = match check_client_history(&observed) {
         Ok(linearizability) => (linearizability, RunVerdict::Ok),
         Err(why) => ("see the verdict".to_owned(), RunVerdict::Violation(why)),
     };
     if end == RunVerdict::Ok {
-        end = match ended.and_then(|()| check_all_and_stop(&mut cluster, &observed, &rounds)) {
+        end = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &observed, &rounds)) {
             Ok(()) => RunVerdict::Ok,
             Err(RunError::Violation(why)) => RunVerdict::Violation(why),
             Err(RunError::Stopped) => RunVerdict::Stopped,
@@ -197,7 +197,7 @@ fn evaluate(
     Ok(report)
 }
 
-/// Checks the history of the clients. Needs the watched changes, to remove the effects of locks and leases.
+/// Checks the history of the clients. The watched changes are needed to filter out the effects of locks and leases.
 fn check_client_history(observed: &Observations) -> Result<String, String> {
     if let Err(why) = &observed.watched {
         return Ok(format!("not judged: {why}"));

@@ -1,9 +1,8 @@
-//! Disks with a limited throughput, without root: a preloaded library makes each write to a file wait for a rate
-//! limiter.
+//! Limits disk throughput without needing root: a preloaded library makes each file write wait for a rate limiter.
 //!
-//! The kernel's own limit needs root and a block device. `strace` delays every call alike, whatever its length. So the
+//! The kernel's own limit needs root and a block device. `strace` delays all calls equally, whatever their size. So the
 //! library, `slow_disk.c`, is compiled for each run. Each member shares a file with this process. The file holds two
-//! numbers of 8 bytes: the limit in bytes per second, and the bytes that were written under a limit.
+//! 8-byte numbers: the limit in bytes per second, and the number of bytes written while a limit was set.
 
 use iosdb::{exit::CommandError, temp_dir};
 use std::{
@@ -17,7 +16,7 @@ use std::{
 
 const SOURCE: &str = include_str!("slow_disk.c");
 
-/// One disk for each member, at first without a limit.
+/// One disk for each member, initially unthrottled.
 #[derive(Debug)]
 pub struct SlowDisks {
     library: PathBuf,
@@ -25,8 +24,8 @@ pub struct SlowDisks {
 }
 
 impl SlowDisks {
-    /// Compiles the library into a new directory in `parent`, because members may still have mapped the files of an
-    /// earlier call. An error names the missing prerequisite.
+    /// Compiles the library into a new directory in `parent`, because members may still have the files of an earlier
+    /// call mapped. An error names the missing prerequisite.
     pub fn prepare(parent: &Path, ids: Range<u8>) -> Result<Self, String> {
         let root = temp_dir::create(parent, "slow-disks").map_err(|error| error.message)?;
         let unwritable = |error| format!("cannot write to {}: {error}", root.display());
@@ -63,7 +62,7 @@ impl SlowDisks {
         written.map_err(|error| CommandError::system("limit a disk", error))
     }
 
-    /// The bytes that all members have written under a limit.
+    /// The total number of bytes that the members have written while a limit was set.
     pub fn throttled(&self) -> Result<u64, CommandError> {
         let read = |(_, file): &(PathBuf, File)| {
             let mut count = [0; 8];

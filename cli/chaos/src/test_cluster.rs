@@ -22,9 +22,9 @@ use std::{
 
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Span = Span::millis(50);
-/// Timeout for answers to clients after a fault has ended and all members run.
+/// How soon clients must get answers again once a fault has ended and all members are running.
 pub const ANSWER_TIMEOUT: Span = Span::secs(20);
-/// Timeout for every member to catch up and to repair lost records.
+/// How soon every member must catch up and repair its lost records.
 pub const RECOVERY_TIMEOUT: Span = Span::secs(60);
 /// After this many answers the cluster counts as available again.
 const ANSWERS_MIN: u64 = 20;
@@ -40,9 +40,9 @@ pub struct TestCluster {
     pub rng: ChaCha8Rng,
     clock: Clock,
     stop: Arc<AtomicBool>,
-    /// A channel that never gets a message; receiving with a timeout is the way to sleep.
+    /// A channel that never gets a message, used to sleep by receiving with a timeout.
     sleeper: (Sender<()>, Receiver<()>),
-    /// The longest time from the end of a fault until clients were answered again.
+    /// The longest time from the end of a fault until clients got answers again.
     pub longest_recovery: Span,
 }
 
@@ -57,9 +57,9 @@ impl TestCluster {
         self.clock.now()
     }
 
-    /// Waits for `length`, unless the run is stopped.
-    pub fn wait(&mut self, length: Span) -> Result<(), RunError> {
-        let end = self.now() + length;
+    /// Waits for `duration`, unless the run is stopped.
+    pub fn wait(&mut self, duration: Span) -> Result<(), RunError> {
+        let end = self.now() + duration;
         loop {
             let now = self.now();
             if self.stop.load(Ordering::Acquire) {
@@ -74,16 +74,16 @@ impl TestCluster {
 
     /// Waits for a random time between `shortest` and `longest`, and returns it.
     pub fn wait_between(&mut self, shortest: Span, longest: Span) -> Result<Span, RunError> {
-        let length = Span::millis(self.rng.random_range(shortest.0 / 1_000_000..=longest.0 / 1_000_000));
-        self.wait(length)?;
-        Ok(length)
+        let duration = Span::millis(self.rng.random_range(shortest.0 / 1_000_000..=longest.0 / 1_000_000));
+        self.wait(duration)?;
+        Ok(duration)
     }
 
     /// Waits until the condition holds; returns false if it does not hold in time.
     pub fn wait_until(&mut self, timeout: Span, mut holds: impl FnMut(&mut Self) -> bool) -> Result<bool, RunError> {
-        let limit = self.now() + timeout;
+        let deadline = self.now() + timeout;
         while !holds(self) {
-            if self.now() >= limit {
+            if self.now() >= deadline {
                 return Ok(false);
             }
             self.wait(POLL_INTERVAL)?;
@@ -91,7 +91,7 @@ impl TestCluster {
         Ok(true)
     }
 
-    /// Like [`Self::wait_until`], but a condition that does not hold in time is a violation.
+    /// Like [`Self::wait_until`], but a timeout is a violation.
     pub fn require(
         &mut self,
         timeout: Span,
@@ -125,7 +125,7 @@ impl TestCluster {
         Ok(self.members.get_mut(id).start(&[], environment)?)
     }
 
-    /// Sends a signal to a member. A member that is not running is a violation.
+    /// Sends a signal to a member. It is a violation if the member is not running.
     pub fn signal(&self, id: u8, signal: Signal) -> Result<(), RunError> {
         self.members.get(id).signal(signal).map_err(violation)
     }
@@ -136,9 +136,9 @@ impl TestCluster {
         match self.await_exit(id)? {
             Some(0) => Ok(()),
             code => {
-                let last = self.members.get(id).last_log_line();
+                let last_line = self.members.get(id).last_log_line();
                 Err(RunError::Violation(format!(
-                    "n{id} was asked to stop and ended with {code:?} instead of 0: {last}"
+                    "n{id} was asked to stop and ended with {code:?} instead of 0: {last_line}"
                 )))
             }
         }
@@ -165,11 +165,11 @@ impl TestCluster {
     /// Waits until clients get answers and every member has caught up and repaired its data. The next fault may begin
     /// only then.
     pub fn await_recovery(&mut self) -> Result<(), RunError> {
-        let (begun, before) = (self.now(), self.load.answers());
+        let (started_at, answers_before) = (self.now(), self.load.answers());
         self.require(ANSWER_TIMEOUT, "clients are answered after a fault is over", |cluster| {
-            cluster.load.answers() >= before + ANSWERS_MIN
+            cluster.load.answers() >= answers_before + ANSWERS_MIN
         })?;
-        let took = self.now().since(begun);
+        let took = self.now().since(started_at);
         self.longest_recovery = self.longest_recovery.max(took);
         let target_index = self.commit_index();
         for id in self.members.ids() {
@@ -190,8 +190,8 @@ impl TestCluster {
 
     fn has_recovered(&self, id: u8, target_index: Index) -> bool {
         let Some(status) = self.members.get(id).status() else { return false };
-        let linked = status.reachable.len() == status.members.len();
-        linked
+        let reaches_all = status.reachable.len() == status.members.len();
+        reaches_all
             && status.leader.is_some()
             && status.applied >= target_index
             && status.unknown == 0

@@ -15,7 +15,7 @@ use std::{
 /// The last key that is written. The clients stop when they see it.
 const END: &[u8] = b"end";
 const TIMEOUT: Span = Span::secs(60);
-/// The timeout after an abandoned run, whose cluster may not answer any more.
+/// The timeout if the run was abandoned, because the cluster may no longer answer.
 const ABANDONED_TIMEOUT: Span = Span::secs(10);
 
 /// Changes with the times of their arrival.
@@ -42,31 +42,31 @@ fn watch(store: &Store) -> Result<TimedChanges, StoreError> {
 impl Watchers {
     pub fn start(endpoints: &[String]) -> Result<Self, CommandError> {
         let (sender, results) = channel();
-        for first in 0..endpoints.len() {
+        for number in 0..endpoints.len() {
             let mut endpoints = endpoints.to_vec();
-            endpoints.rotate_left(first);
+            endpoints.rotate_left(number);
             let store =
                 Store::new(&endpoints, TIMEOUT.into()).map_err(|error| CommandError::system("make a client", error))?;
             let sender = sender.clone();
             // The receiver is gone only if the run has failed.
-            let work = move || drop(sender.send((first, watch(&store))));
-            let spawned = std::thread::Builder::new().name(format!("watcher-{first}")).spawn(work);
+            let work = move || drop(sender.send((number, watch(&store))));
+            let spawned = std::thread::Builder::new().name(format!("watcher-{number}")).spawn(work);
             spawned.map_err(|error| CommandError::system("start a thread", error))?;
         }
         Ok(Self { results, endpoints: endpoints.to_vec() })
     }
 
-    /// Ends the watches, and returns the changes, or a violation found in them. `kept` are the keys that were written
-    /// exactly once with an acknowledged put.
+    /// Ends the watches, and returns the changes, or a violation found in them. `kept` lists the keys that were written
+    /// exactly once, by an acknowledged put.
     pub fn finish(self, kept: &[String], abandoned: bool) -> Result<WatchedChanges, String> {
         let timeout = if abandoned { ABANDONED_TIMEOUT } else { TIMEOUT };
         let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;
         store.put(END, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
         let mut clock = Clock::default();
-        let limit = clock.now() + timeout;
+        let deadline = clock.now() + timeout;
         let mut all = vec![Vec::new(); self.endpoints.len()];
         for _ in &self.endpoints {
-            let result = self.results.recv_timeout(until(clock.now(), limit));
+            let result = self.results.recv_timeout(until(clock.now(), deadline));
             let (number, arrived) =
                 result.map_err(|_| format!("a watch lacks changes {timeout} after the last one"))?;
             all[number] = arrived.map_err(|error| format!("watch {number} has ended: {error}"))?;
@@ -74,8 +74,8 @@ impl Watchers {
         let (changes, times): (Vec<Vec<Change>>, Vec<Vec<Time>>) =
             all.into_iter().map(|arrived| arrived.into_iter().unzip()).unzip();
         compare(&changes, kept)?;
-        let first = |at: usize| times.iter().map(|times| times[at]).min().expect("there is a watch");
-        let arrived = (0..changes[0].len()).map(first).collect();
+        let earliest_arrival = |at: usize| times.iter().map(|times| times[at]).min().expect("there is a watch");
+        let arrived = (0..changes[0].len()).map(earliest_arrival).collect();
         Ok(WatchedChanges { arrived, changes: changes.into_iter().next().expect("there is a watch") })
     }
 }
@@ -94,9 +94,9 @@ fn compare(all: &[Vec<Change>], kept: &[String]) -> Result<(), String> {
             return Err(format!("watch 0 got {} changes, and watch {number} {}", first.len(), other.len()));
         }
     }
-    let mut times: BTreeMap<&[u8], usize> = BTreeMap::new();
-    first.iter().for_each(|change| *times.entry(&change.key).or_default() += 1);
-    match kept.iter().find(|key| times.get(key.as_bytes()) != Some(&1)) {
+    let mut changes_per_key: BTreeMap<&[u8], usize> = BTreeMap::new();
+    first.iter().for_each(|change| *changes_per_key.entry(&change.key).or_default() += 1);
+    match kept.iter().find(|key| changes_per_key.get(key.as_bytes()) != Some(&1)) {
         Some(key) => Err(format!("the watches do not show the acknowledged write of {key} exactly once")),
         None => Ok(()),
     }
@@ -113,15 +113,15 @@ mod tests {
         let kept = ["b".to_owned(), "c".to_owned()];
         assert_eq!(compare(&[good.clone(), good.clone()], &kept), Ok(()));
         assert!(compare(std::slice::from_ref(&good), &["d".to_owned()]).unwrap_err().contains("write of d"));
-        let changed = |change: fn(&mut Vec<Change>)| {
+        let compare_mutated = |mutate: fn(&mut Vec<Change>)| {
             let mut other = good.clone();
-            change(&mut other);
+            mutate(&mut other);
             (compare(&[good.clone(), other.clone()], &kept), compare(&[other], &kept))
         };
-        assert!(changed(|changes| drop(changes.remove(1))).0.is_err());
-        assert!(changed(|changes| changes.truncate(3)).0.unwrap_err().contains("4 changes"));
-        let (differs, repeated) = changed(|changes| changes.insert(1, changes[1].clone()));
+        assert!(compare_mutated(|changes| drop(changes.remove(1))).0.is_err());
+        assert!(compare_mutated(|changes| changes.truncate(3)).0.unwrap_err().contains("4 changes"));
+        let (differs, repeated) = compare_mutated(|changes| changes.insert(1, changes[1].clone()));
         assert!(differs.is_err() && repeated.unwrap_err().contains("exactly once"));
-        assert!(changed(|changes| changes.swap(0, 1)).1.unwrap_err().contains("revision 2 after 3"));
+        assert!(compare_mutated(|changes| changes.swap(0, 1)).1.unwrap_err().contains("revision 2 after 3"));
     }
 }

@@ -31,12 +31,12 @@ fn get(revision: i64) -> RequestOp {
     operation(Request::RequestRange(RangeRequest { key: "a".into(), revision, ..Default::default() }))
 }
 
-fn then(success: Vec<RequestOp>) -> TxnRequest {
+fn txn(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..Default::default() }
 }
 
 fn nested(success: Vec<RequestOp>) -> RequestOp {
-    operation(Request::RequestTxn(then(success)))
+    operation(Request::RequestTxn(txn(success)))
 }
 
 fn watch_all(start_revision: i64) -> WatchCreateRequest {
@@ -73,7 +73,7 @@ impl Comparison {
     }
 
     pub fn before_the_first_compaction(&mut self) {
-        [-2, -1, 1, 2].into_iter().for_each(|revision| self.transaction(&then(vec![get(revision)])));
+        [-2, -1, 1, 2].into_iter().for_each(|revision| self.transaction(&txn(vec![get(revision)])));
         [-1, 0].into_iter().for_each(|revision| self.compact(revision));
         let again = self.call::<CompactionResponse>("KV/Compact", &CompactionRequest::default());
         if again[0].is_ok() != again[1].is_ok() {
@@ -119,16 +119,16 @@ impl Comparison {
         self.leases();
         self.equal::<LeaseGrantResponse>(GRANT, &LeaseGrantRequest { ttl: 4, id: 12 });
         let attach = |key| operation(Request::RequestPut(PutRequest { lease: 12, ..put(key, 1) }));
-        self.transaction(&then(vec![attach("short/2"), attach("short/1")]));
-        let short = [RangeRequest { key: "short/1".into(), ..Default::default() }];
+        self.transaction(&txn(vec![attach("short/2"), attach("short/1")]));
+        let leased_key = [RangeRequest { key: "short/1".into(), ..Default::default() }];
         for server in &mut self.servers {
-            eventually("the lease ends", || server.call::<RangeResponse>(RANGE, &short).unwrap()[0].count == 0);
+            eventually("the lease ends", || server.call::<RangeResponse>(RANGE, &leased_key).unwrap()[0].count == 0);
         }
         self.barrier();
     }
 
     /// Sends a transaction that only one server accepts. It changes nothing.
-    fn beyond_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
+    fn check_over_limit(&mut self, name: &'static str, transaction: &TxnRequest) {
         let results = self.call::<TxnResponse>(TXN, transaction);
         let codes = results.map(|result| result.err().map(|error| error.code));
         assert!(
@@ -139,11 +139,12 @@ impl Comparison {
     }
 
     pub fn limits(&mut self) {
-        let unused = |put| TxnRequest { failure: vec![operation(Request::RequestPut(put))], ..Default::default() };
+        let in_untaken_branch =
+            |put| TxnRequest { failure: vec![operation(Request::RequestPut(put))], ..Default::default() };
         [KEY_MAX - 1, KEY_MAX].into_iter().for_each(|length| self.put(&put(&"k".repeat(length), 1)));
-        self.beyond_limit("size of a key", &unused(put(&"k".repeat(KEY_MAX + 1), 1)));
+        self.check_over_limit("size of a key", &in_untaken_branch(put(&"k".repeat(KEY_MAX + 1), 1)));
         self.put(&put("long", VALUE_MAX - 100));
-        self.beyond_limit("size of a request", &unused(put("long", VALUE_MAX)));
+        self.check_over_limit("size of a request", &in_untaken_branch(put("long", VALUE_MAX)));
         let overhead = put("long", VALUE_MAX).encoded_len() - VALUE_MAX;
         for length in [VALUE_MAX + 1, MESSAGE_MAX - overhead, MESSAGE_MAX - overhead + 1] {
             self.equal::<PutResponse>(PUT, &put("long", length));
@@ -152,18 +153,18 @@ impl Comparison {
             let compare = vec![Compare { key: "a".into(), ..Default::default() }; count];
             self.transaction(&TxnRequest { compare, ..Default::default() });
             self.transaction(&TxnRequest { failure: vec![get(0); count], ..Default::default() });
-            self.transaction(&then(vec![get(0); count]));
-            self.transaction(&then(vec![nested(vec![get(0); count])]));
+            self.transaction(&txn(vec![get(0); count]));
+            self.transaction(&txn(vec![nested(vec![get(0); count])]));
         }
-        let deep = |depth| then((1..depth).fold(vec![get(0)], |inner, _| vec![nested(inner)]));
+        let deep = |depth| txn((1..depth).fold(vec![get(0)], |inner, _| vec![nested(inner)]));
         [15, 16].into_iter().for_each(|depth| self.transaction(&deep(depth)));
-        self.beyond_limit("size of a transaction", &deep(17));
-        let wide = |last| then([vec![nested(vec![get(0); 100]); 10], vec![get(0); last]].concat());
+        self.check_over_limit("size of a transaction", &deep(17));
+        let wide = |last| txn([vec![nested(vec![get(0); 100]); 10], vec![get(0); last]].concat());
         [12, 13].into_iter().for_each(|last| self.transaction(&wide(last)));
-        self.beyond_limit("size of a transaction", &wide(14));
+        self.check_over_limit("size of a transaction", &wide(14));
     }
 
-    /// Tests a revision whose previous key-value pairs (`prev_kv`) are several times larger than the store's limit for
+    /// Tests a revision whose previous key-value pairs (`prev_kv`) add up to several times the store's size limit for
     /// one reply.
     pub fn large_revision(&mut self) {
         self.barrier();

@@ -30,12 +30,13 @@ const KEYS: [&[u8]; 18] = [
 ];
 const VALUES: [&[u8]; 6] = [b"", b"\0", b"1", b"10", b"2", b"\xff"];
 const LEASES: [i64; 6] = [1, 2, 3, -1, i64::MIN, i64::MAX];
-const CORNERS: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) - 1, 1 << 32, (1 << 32) + 1];
+const EXTREMES: [i64; 8] = [-1, -2, i64::MIN, i64::MAX, i64::MAX - 1, (1 << 32) - 1, 1 << 32, (1 << 32) + 1];
 
 pub struct Generator {
     random: ChaCha8Rng,
-    /// The current revision of both servers. `compacted` is the revision of their last compaction.
+    /// The current revision of both servers.
     pub revision: i64,
+    /// The revision of their last compaction.
     pub compacted: i64,
 }
 
@@ -89,7 +90,7 @@ impl Generator {
     /// Draws a revision at either end of the history, within it, or far outside it.
     pub fn revision(&mut self) -> i64 {
         match self.below(10) {
-            0 => self.pick(&CORNERS),
+            0 => self.pick(&EXTREMES),
             1 | 2 => self.compacted - 1 + self.below(3),
             3 | 4 => self.revision - 1 + self.below(4),
             _ => self.revision - self.below((self.revision - self.compacted).clamp(1, 40)),
@@ -112,10 +113,10 @@ impl Generator {
         RangeRequest {
             key: self.key(),
             range_end: self.range_end(),
-            limit: self.sometimes(2, |this| if this.one_in(8) { this.pick(&CORNERS) } else { this.below(8) }),
+            limit: self.sometimes(2, |this| if this.one_in(8) { this.pick(&EXTREMES) } else { this.below(8) }),
             revision: self.sometimes(4, Self::revision),
             sort_order: self.sometimes(2, |this| this.variant(3)),
-            // An unknown target crashes etcd.
+            // An unknown sort target crashes etcd.
             sort_target: self.sometimes(2, |this| this.below(5) as i32),
             serializable: self.one_in(4),
             keys_only: self.one_in(4),
@@ -133,9 +134,9 @@ impl Generator {
 
     fn compare(&mut self) -> Compare {
         let target = self.variant(5);
-        let given = if self.one_in(10) { self.below(6) as i32 } else { target };
-        let target_union = match given {
-            0 => Some(TargetUnion::Version(if self.one_in(8) { self.pick(&CORNERS) } else { self.below(4) })),
+        let operand_kind = if self.one_in(10) { self.below(6) as i32 } else { target };
+        let target_union = match operand_kind {
+            0 => Some(TargetUnion::Version(if self.one_in(8) { self.pick(&EXTREMES) } else { self.below(4) })),
             1 => Some(TargetUnion::CreateRevision(self.sometimes(2, Self::revision))),
             2 => Some(TargetUnion::ModRevision(self.sometimes(2, Self::revision))),
             3 => Some(TargetUnion::Value(self.pick(&VALUES).into())),
@@ -162,8 +163,8 @@ impl Generator {
                 2 if this.one_in(30) => None,
                 3..7 if !only_reads => {
                     let put = this.put();
-                    let plain = PutRequest { ignore_value: false, ignore_lease: false, ..put.clone() };
-                    Some(Request::RequestPut(if *has_deleted { plain } else { put }))
+                    let without_ignore = PutRequest { ignore_value: false, ignore_lease: false, ..put.clone() };
+                    Some(Request::RequestPut(if *has_deleted { without_ignore } else { put }))
                 }
                 7 | 8 if !only_reads => {
                     let delete = this.delete();

@@ -1,5 +1,5 @@
 //! The differential test: the same requests go to Ios and to a real etcd. All answers, all events and the stored state
-//! are equal, except for the differences that `docs/etcd.md` lists. Each listed difference must occur at least once.
+//! must match, except for the differences that `docs/etcd.md` lists. Each of those must occur at least once.
 //!
 //! `IOS_DIFFERENTIAL_REQUESTS` is the number of random requests, and `IOS_DIFFERENTIAL_SEED` is their seed.
 
@@ -61,7 +61,7 @@ trait HasHeader: Message + Default + PartialEq + Debug {
     fn header(&mut self) -> &mut Option<ResponseHeader>;
 }
 
-macro_rules! have_headers {
+macro_rules! impl_has_header {
     ($($response:ty),*) => {
         $(impl HasHeader for $response {
             fn header(&mut self) -> &mut Option<ResponseHeader> {
@@ -71,8 +71,8 @@ macro_rules! have_headers {
     };
 }
 
-have_headers!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
-have_headers!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
+impl_has_header!(RangeResponse, PutResponse, DeleteRangeResponse, TxnResponse, CompactionResponse, LeaseGrantResponse);
+impl_has_header!(LeaseRevokeResponse, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, LeaseLeasesResponse);
 
 /// Replaces the cluster id, member id and term with 1 if they are set, so that the two servers can be compared.
 fn without_identity(header: &mut Option<ResponseHeader>) {
@@ -92,14 +92,14 @@ impl Comparison {
 
     #[track_caller]
     fn same<T: PartialEq + Debug>(&self, request: &impl Debug, ios: &T, etcd: &T) {
-        let short = |value: &dyn Debug| format!("{value:?}").chars().take(8000).collect::<String>();
+        let truncated = |value: &dyn Debug| format!("{value:?}").chars().take(8000).collect::<String>();
         let (calls, Generator { revision, compacted, .. }) = (self.calls, &self.generator);
         assert!(
             ios == etcd,
             "call {calls}, revision {revision}, compacted at {compacted}\nrequest: {}\nIos:  {}\netcd: {}",
-            short(request),
-            short(ios),
-            short(etcd)
+            truncated(request),
+            truncated(ios),
+            truncated(etcd)
         );
     }
 
@@ -131,7 +131,7 @@ impl Comparison {
         etcd.is_ok()
     }
 
-    // ---- Calls with listed differences. The part of Ios's answer that differs is normalized.
+    // ---- Calls whose answers may differ in a listed way. The differing part is normalized before the comparison.
 
     fn set(&mut self, key: &str, value: &str, lease: i64) {
         self.put(&PutRequest {
@@ -169,7 +169,7 @@ impl Comparison {
 
     /// Allows for a different order of keys that tie in a sorted range. Go's sort is stable only for up to 12 items.
     fn align_ties(&mut self, range: &RangeRequest, ios: &mut RangeResponse, etcd: &RangeResponse) {
-        let rank = |pair: &KeyValue| match range.sort_target() {
+        let sort_key = |pair: &KeyValue| match range.sort_target() {
             SortTarget::Key => (0, pair.key.clone()),
             SortTarget::Value => (0, pair.value.clone()),
             SortTarget::Version => (pair.version, Default::default()),
@@ -177,9 +177,9 @@ impl Comparison {
             SortTarget::Mod => (pair.mod_revision, Default::default()),
         };
         let is_tie =
-            |(ios, etcd): (&KeyValue, &KeyValue)| ios == etcd || ios.key != etcd.key && rank(ios) == rank(etcd);
-        let are_ties = ios.kvs.len() == etcd.kvs.len() && ios.kvs.iter().zip(&etcd.kvs).all(is_tie);
-        if etcd.count > 12 && ios.kvs != etcd.kvs && are_ties {
+            |(ios, etcd): (&KeyValue, &KeyValue)| ios == etcd || ios.key != etcd.key && sort_key(ios) == sort_key(etcd);
+        let only_ties_differ = ios.kvs.len() == etcd.kvs.len() && ios.kvs.iter().zip(&etcd.kvs).all(is_tie);
+        if etcd.count > 12 && ios.kvs != etcd.kvs && only_ties_differ {
             self.differs("order of ties");
             ios.kvs = etcd.kvs.clone();
         }
@@ -189,7 +189,7 @@ impl Comparison {
         let mut results = self.call::<TxnResponse>(TXN, transaction);
         match &mut results {
             [Ok(ios), Ok(etcd)] => self.align_branch(transaction, ios, etcd),
-            // Etcd checks all puts before all ranges.
+            // etcd validates all puts before any range.
             [Err(ios), Err(etcd)] if ios.text.contains("required revision") && etcd.text.ends_with("not found") => {
                 self.differs("one of several errors");
                 *ios = etcd.clone();
@@ -252,7 +252,7 @@ impl Comparison {
     }
 
     /// Compares all events so far, all keys at the current and at the oldest revision, and all leases.
-    fn whole_state(&mut self) {
+    fn compare_whole_state(&mut self) {
         self.barrier();
         self.range(&all_keys());
         self.range(&RangeRequest { revision: self.generator.compacted, ..all_keys() });
@@ -321,12 +321,12 @@ fn require_etcd_3_5() {
     assert!(patch.is_some_and(|patch| patch >= 30), "this needs etcd 3.5.30 or a later 3.5. {INSTALL}\n{version}");
 }
 
-fn setting(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
 /// The first column of the table of differences.
-fn listed() -> BTreeSet<&'static str> {
+fn listed_differences() -> BTreeSet<&'static str> {
     let (_, section) = PAGE.split_once("## Differences in single answers").expect("the page has the list");
     let rows = section.lines().skip_while(|line| !line.starts_with('|')).take_while(|line| line.starts_with('|'));
     rows.skip(2).map(|row| row.split('|').nth(1).unwrap().trim()).collect()
@@ -335,7 +335,7 @@ fn listed() -> BTreeSet<&'static str> {
 #[test]
 fn ios_and_etcd_differ_only_in_the_listed_ways() {
     require_etcd_3_5();
-    let (requests, seed) = (setting("IOS_DIFFERENTIAL_REQUESTS", 2000), setting("IOS_DIFFERENTIAL_SEED", 1));
+    let (requests, seed) = (env_number("IOS_DIFFERENTIAL_REQUESTS", 2000), env_number("IOS_DIFFERENTIAL_SEED", 1));
     let cluster = Cluster::start(1, "");
     let etcd = Etcd::start(own_address(), cluster.root.path());
     cluster.leader();
@@ -358,14 +358,18 @@ fn ios_and_etcd_differ_only_in_the_listed_ways() {
     for number in 1..=requests {
         comparison.random_request();
         if number % 100 == 0 {
-            comparison.whole_state();
+            comparison.compare_whole_state();
         }
     }
     comparison.limits();
     comparison.large_revision();
-    comparison.whole_state();
+    comparison.compare_whole_state();
     comparison.end_idle_streams(idle);
     let Comparison { calls, refused, events, differences, .. } = comparison;
     println!("seed {seed}: {calls} calls, {refused} of them refused, {events} events; differences: {differences:#?}");
-    assert_eq!(differences.into_keys().collect::<BTreeSet<_>>(), listed(), "those that occur, and those on the page");
+    assert_eq!(
+        differences.into_keys().collect::<BTreeSet<_>>(),
+        listed_differences(),
+        "left: observed differences, right: documented ones"
+    );
 }

@@ -1,4 +1,4 @@
-//! A blocking gRPC client of one server, which is Ios or etcd.
+//! A blocking gRPC client for one server, either Ios or etcd.
 
 use crate::fixture::{TIMEOUT, connect};
 use iosdb_gateway::client::{CallError, Client, ClientCall};
@@ -38,14 +38,14 @@ impl Server {
         let mut call = self.open(method);
         requests.iter().for_each(|request| call.send(request));
         call.close();
-        let (mut responses, begun) = (Vec::new(), Instant::now());
+        let (mut responses, started_at) = (Vec::new(), Instant::now());
         loop {
             match call.poll_next()? {
                 Poll::Ready(Some(response)) => responses.push(response),
                 Poll::Ready(None) => return Ok(responses),
                 Poll::Pending => self.exchange(),
             }
-            assert!(begun.elapsed() < TIMEOUT, "no answer to {method}");
+            assert!(started_at.elapsed() < TIMEOUT, "no answer to {method}");
         }
     }
 

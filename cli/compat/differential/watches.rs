@@ -1,4 +1,4 @@
-//! A stream of watches at each server. Events come at any time, so they are collected and compared at barriers.
+//! One watch stream per server. Events arrive asynchronously, so they are collected and compared at barriers.
 
 use super::{Comparison, server::Server, without_identity};
 use crate::fixture::TIMEOUT;
@@ -51,20 +51,20 @@ impl Stream {
 
     /// Processes responses until `is_done` returns true.
     pub fn wait(&mut self, server: &mut Server, what: &str, mut is_done: impl FnMut(&mut Self) -> bool) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             while let Poll::Ready(response) = self.call.poll_next() {
-                self.take(response.unwrap().expect("the stream does not end"));
+                self.on_response(response.unwrap().expect("the stream stays open"));
             }
             if is_done(self) {
                 return;
             }
-            assert!(begun.elapsed() < 3 * TIMEOUT, "waiting for {what}");
+            assert!(started_at.elapsed() < 3 * TIMEOUT, "waiting for {what}");
             server.exchange();
         }
     }
 
-    fn take(&mut self, mut response: WatchResponse) {
+    fn on_response(&mut self, mut response: WatchResponse) {
         let (id, revision) = (response.watch_id, response.header.unwrap().revision);
         if response.created || response.canceled {
             self.reached.remove(&id);
@@ -97,7 +97,7 @@ impl Stream {
 
 impl Comparison {
     /// Compares the next response that creates or cancels a watch.
-    fn control(&mut self, request: &RequestUnion) -> WatchResponse {
+    fn compare_control(&mut self, request: &RequestUnion) -> WatchResponse {
         let [ios, etcd] = [0, 1].map(|side| {
             let what = format!("the answer of server {side} to {request:?}");
             self.streams[side].wait(&mut self.servers[side], &what, |stream| !stream.controls.is_empty());
@@ -110,15 +110,15 @@ impl Comparison {
     pub fn create_watch(&mut self, create: &WatchCreateRequest) {
         let (request, start) = (RequestUnion::CreateRequest(create.clone()), create.start_revision);
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
-        let created = self.control(&request);
+        let created = self.compare_control(&request);
         if created.canceled {
             return;
         }
         self.watches.insert(created.watch_id);
-        // Etcd reports no progress while a stream has a watch that is compacted or waits for its first revision.
+        // etcd reports no progress while a stream has a watch whose start revision is compacted or in the future.
         let is_compacted = (1..self.generator.compacted).contains(&start);
         if is_compacted {
-            assert_eq!(self.control(&request).compact_revision, self.generator.compacted);
+            assert_eq!(self.compare_control(&request).compact_revision, self.generator.compacted);
         }
         if is_compacted || start > self.generator.revision + 10 {
             return self.cancel_watch(created.watch_id);
@@ -132,7 +132,7 @@ impl Comparison {
         let request = RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
         self.streams.iter_mut().for_each(|stream| stream.send(&request));
         if self.watches.remove(&watch_id) {
-            self.control(&request);
+            self.compare_control(&request);
         }
     }
 
@@ -145,12 +145,12 @@ impl Comparison {
         }
         let revision = self.generator.revision;
         for (stream, server) in self.streams.iter_mut().zip(&mut self.servers) {
-            // Etcd drops a progress request while a watch catches up, so the request is repeated.
-            let mut ask_at = Instant::now();
+            // etcd drops a progress request while a watch catches up, so the request is repeated.
+            let mut next_request_at = Instant::now();
             stream.wait(server, "progress", |stream| {
-                if Instant::now() >= ask_at {
+                if Instant::now() >= next_request_at {
                     stream.send(&PROGRESS);
-                    ask_at = Instant::now() + Duration::from_millis(20);
+                    next_request_at = Instant::now() + Duration::from_millis(20);
                 }
                 stream.progress == revision
             });
@@ -168,10 +168,14 @@ impl Comparison {
                 self.differs("batches of events");
             }
             let is_oldest = |event: &mut Event| revision_of(event) == self.generator.compacted;
-            let [all, kept] = [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_oldest).collect::<Vec<_>>());
-            if all != kept {
-                let mut all = all.into_iter().map(|event| Event { prev_kv: None, ..event });
-                assert!(kept.iter().all(|kept| all.any(|event| event == *kept)), "watch {id} lacks one of {kept:?}");
+            let [from_ios, from_etcd] =
+                [&mut ios, &mut etcd].map(|events| events.extract_if(.., is_oldest).collect::<Vec<_>>());
+            if from_ios != from_etcd {
+                let mut from_ios = from_ios.into_iter().map(|event| Event { prev_kv: None, ..event });
+                assert!(
+                    from_etcd.iter().all(|expected| from_ios.any(|event| event == *expected)),
+                    "watch {id} lacks one of {from_etcd:?}"
+                );
                 self.differs("events at the compacted revision");
             }
             self.same(&format!("watch {id}: the number of events"), &ios.len(), &etcd.len());

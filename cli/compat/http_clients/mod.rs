@@ -74,9 +74,9 @@ impl Client {
     fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
         let mut child = self.command(method, path, body).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
-        let first = lines.next().unwrap_or_else(|| panic!("no answer to {method} {path}: {self:?}"));
-        let words: Vec<&str> = first.split(' ').collect();
-        assert!(words[0].starts_with(self.version), "{first}: {self:?}");
+        let status_line = lines.next().unwrap_or_else(|| panic!("no answer to {method} {path}: {self:?}"));
+        let words: Vec<&str> = status_line.split(' ').collect();
+        assert!(words[0].starts_with(self.version), "{status_line}: {self:?}");
         let head = lines.by_ref().take_while(|line| !line.is_empty());
         let head = head.map(|line| line.split_once(": ").map(|(name, value)| (name.to_lowercase(), value.to_owned())));
         let is_kept = |name: &str| !["date", "connection", "transfer-encoding"].contains(&name);
@@ -149,10 +149,10 @@ fn check_clients(has_client_ca: bool) {
             assert_eq!(client.ask("DELETE", path, "").status, 200);
         }
     }
-    let long = cluster.root.path().join("long");
-    fs::write(&long, vec![0; 9 << 20]).unwrap();
+    let large_file = cluster.root.path().join("long");
+    fs::write(&large_file, vec![0; 9 << 20]).unwrap();
     for curl in clients.iter().filter(|client| client.program[0] == "curl") {
-        assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", long.display())).status, 413, "{curl:?}");
+        assert_eq!(curl.ask("PUT", "/keys/long", &format!("@{}", large_file.display())).status, 413, "{curl:?}");
     }
     check_prometheus(&cluster, &files);
     cluster.kill(1);
@@ -160,7 +160,7 @@ fn check_clients(has_client_ca: bool) {
     compare(&clients, &WITHOUT_QUORUM);
 }
 
-/// Lets Prometheus scrape the member with and without TLS.
+/// Checks that Prometheus can scrape the member with and without TLS.
 fn check_prometheus(cluster: &Cluster, files: &[String]) {
     let tls = ["ca_file", "cert_file", "key_file"].iter().zip(files).map(|(key, file)| format!("{key}: '{file}'"));
     let tls = tls.collect::<Vec<_>>().join(", ");

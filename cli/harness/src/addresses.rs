@@ -24,7 +24,7 @@ impl Addresses {
 
     /// Free ports on 127.0.0.1, which is the only loopback address on some systems.
     pub fn free(members: u8) -> Result<Vec<Self>, LaunchError> {
-        // All ports stay bound until the end, so that none is returned twice.
+        // All ports stay bound until this function returns, so that none is returned twice.
         let mut listeners = Vec::new();
         let mut next = || {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -36,7 +36,7 @@ impl Addresses {
         all.collect::<std::io::Result<_>>().map_err(|error| LaunchError::cannot("find a free port", error))
     }
 
-    /// The table `[[member]]` of a configuration file.
+    /// This member's `[[member]]` table for a configuration file.
     pub fn table(&self, id: u8) -> String {
         let Self { peer, client, http, etcd } = self;
         format!(
@@ -45,12 +45,12 @@ impl Addresses {
     }
 }
 
-/// The text of a configuration file: the settings, then the members with ids from 0 on.
+/// The text of a configuration file: the settings, then the members numbered from 0.
 pub fn configuration(settings: &str, members: &[Addresses]) -> String {
     (0..).zip(members).fold(settings.to_owned(), |text, (id, member)| text + &member.table(id))
 }
 
-/// A random loopback address, so that simultaneous clusters share no port. On Linux, all of 127.0.0.0/8 is local.
+/// A random loopback address, so that concurrent clusters share no port. On Linux, all of 127.0.0.0/8 is local.
 pub fn own_address() -> Ipv4Addr {
     let [a, b, c, ..] = RandomState::new().hash_one(()).to_le_bytes().map(|byte| byte.clamp(1, 254));
     Ipv4Addr::new(127, a, b, c)

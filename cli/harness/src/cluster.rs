@@ -27,7 +27,7 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// A cluster without members. `program` is the path of `ios`, and `root` an existing directory.
+    /// A cluster without members. `program` is the path of `ios`, and `root` is an existing directory.
     pub fn new(program: &Path, root: &Path) -> Self {
         Self { program: program.to_owned(), root: root.to_owned(), members: Vec::new() }
     }

@@ -1,4 +1,4 @@
-//! The error of all operations of this crate.
+//! The error type of this crate.
 
 use std::fmt;
 

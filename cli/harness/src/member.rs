@@ -25,7 +25,7 @@ pub struct MemberProcess {
     pub client: SocketAddr,
     pub config: PathBuf,
     pub data: PathBuf,
-    /// The log of every start is appended to this file.
+    /// Every run of the member appends its log to this file.
     pub log_file: PathBuf,
     program: PathBuf,
     child: Option<Child>,
@@ -62,13 +62,13 @@ impl MemberProcess {
         command
     }
 
-    /// Starts the member with further options and variables. Signals of the terminal, such as Ctrl-C, do not reach it.
+    /// Starts the member with extra options and environment. Terminal signals, such as Ctrl-C, do not reach it.
     pub fn start(&mut self, options: &[&str], environment: &[(&str, OsString)]) -> Result<(), LaunchError> {
         let mut command = self.serve_command();
         self.spawn(command.args(["--log", "info"]).args(options).envs(environment.iter().cloned()).process_group(0))
     }
 
-    /// Starts `command` as the process of this member. Panics if the member runs already.
+    /// Starts `command` as the process of this member. Panics if the member is already running.
     pub fn spawn(&mut self, command: &mut Command) -> Result<(), LaunchError> {
         assert!(self.child.is_none(), "n{} runs already", self.id);
         let log = File::options().create(true).append(true).open(&self.log_file);
@@ -96,7 +96,7 @@ impl MemberProcess {
         Some(status)
     }
 
-    /// Fails if the process has ended, and its exit status was not taken.
+    /// Fails if the process has ended, unless its exit status has already been taken.
     pub(crate) fn check(&mut self) -> Result<(), LaunchError> {
         let status = self.child.as_mut().and_then(|child| child.try_wait().ok()?);
         status.map_or(Ok(()), |status| Err(self.exit_error(status)))
@@ -126,8 +126,8 @@ impl MemberProcess {
 
     /// The log since the last start.
     pub fn log(&self) -> String {
-        let whole = fs::read(&self.log_file).unwrap_or_default();
-        String::from_utf8_lossy(whole.get(self.log_offset..).unwrap_or_default()).into_owned()
+        let contents = fs::read(&self.log_file).unwrap_or_default();
+        String::from_utf8_lossy(contents.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
     /// The member's fatal error without the advice below it, or else the last line of its log.

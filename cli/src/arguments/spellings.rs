@@ -13,7 +13,7 @@ use std::{
     os::unix::ffi::OsStrExt,
 };
 
-/// Patterns of commands, and the same command in Ios. The first pattern that matches the start of a command wins.
+/// Command patterns, each with its Ios equivalent. The first pattern that matches the start of a command wins.
 ///
 /// In a pattern, `a|b` matches either word in any case. A word in capitals matches any word except an option, and is
 /// copied into the translation. `PREFIX*` matches a glob that stands for a prefix.
@@ -166,7 +166,7 @@ fn applies_to(command: &str, commands: &str) -> bool {
 
 /// If `words` begin with the pattern, returns its placeholders, each with the text that it matched.
 fn matches<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'static str, &'w [u8])>> {
-    let (mut words, mut found) = (words.iter().map(|word| word.as_bytes()), Vec::new());
+    let (mut words, mut captures) = (words.iter().map(|word| word.as_bytes()), Vec::new());
     for part in pattern.split(' ') {
         let word = words.next()?;
         if !part.starts_with(char::is_uppercase) {
@@ -175,17 +175,17 @@ fn matches<'w>(pattern: &'static str, words: &'w [OsString]) -> Option<Vec<(&'st
             return None;
         } else if let Some(name) = part.strip_suffix('*') {
             let prefix = word.strip_suffix(b"*").filter(|prefix| !prefix.iter().any(|byte| b"*?[\\".contains(byte)))?;
-            found.push((name, prefix));
+            captures.push((name, prefix));
         } else {
-            found.push((part, word));
+            captures.push((part, word));
         }
     }
-    Some(found)
+    Some(captures)
 }
 
 /// A word of a translation, with its placeholder replaced.
-fn fill(word: &str, found: &[(&str, &[u8])]) -> OsString {
-    let filled = found.iter().find_map(|(name, text)| {
+fn fill(word: &str, captures: &[(&str, &[u8])]) -> OsString {
+    let filled = captures.iter().find_map(|(name, text)| {
         let (before, after) = word.split_once(name)?;
         Some(OsStr::from_bytes(&[before.as_bytes(), text, after.as_bytes()].concat()).to_owned())
     });
@@ -218,41 +218,41 @@ pub fn is_listed(word: &[u8]) -> bool {
     TRANSLATIONS.iter().chain(ADVICE).any(|(pattern, _)| is_among(word, pattern.split(' ').next().unwrap_or_default()))
 }
 
-/// The command line in the spelling of Ios, or advice for a command that Ios lacks.
+/// Translates a command line to Ios syntax. Fails with advice if Ios lacks the command.
 pub fn translate(root: &Command, line: &[OsString]) -> Result<Vec<OsString>, String> {
     let (mut line, position) = (line.to_vec(), command_position(root, line));
     let Some(first) = line.get(position) else { return Ok(line) };
-    let own = root.find_subcommand(first.to_ascii_lowercase());
+    let native = root.find_subcommand(first.to_ascii_lowercase());
     // Otherwise the redis-cli option `-h HOST` would print the help and exit with 0.
-    if own.is_none() && line[position - 1] == "-h" {
+    if native.is_none() && line[position - 1] == "-h" {
         return Err(format!("-h prints the help; {USE_ENDPOINTS}"));
     }
     let words = &line[position..];
     let translation = TRANSLATIONS.iter().find_map(|(pattern, replacement)| {
-        let found = matches(pattern, words)?;
-        Some((pattern.split(' ').count(), replacement.split(' ').map(|word| fill(word, &found)).collect::<Vec<_>>()))
+        let captures = matches(pattern, words)?;
+        Some((pattern.split(' ').count(), replacement.split(' ').map(|word| fill(word, &captures)).collect::<Vec<_>>()))
     });
-    let translated = translation.as_ref().map_or(0, |(length, _)| *length);
-    let is_better =
-        |pattern: &'static str| pattern.split(' ').count() > translated && matches(pattern, words).is_some();
-    if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_better(pattern)) {
+    let translated_words = translation.as_ref().map_or(0, |(length, _)| *length);
+    let is_longer_match =
+        |pattern: &'static str| pattern.split(' ').count() > translated_words && matches(pattern, words).is_some();
+    if let Some((pattern, advice)) = ADVICE.iter().find(|(pattern, _)| is_longer_match(pattern)) {
         let typed = words[..pattern.split(' ').count()].join(OsStr::new(" "));
         return Err(format!("Ios has no '{}' in this form\n\n  tip: {advice}", typed.display()));
     } else if let Some((length, replacement)) = translation {
         line.splice(position..position + length, replacement);
-    } else if own.is_some() {
+    } else if native.is_some() {
         line[position].make_ascii_lowercase();
     }
     let command = command_name(root, &line);
     let data = line.split_off(line.iter().position(|word| word == "--").unwrap_or(line.len()));
-    let option = |word: OsString| {
-        let listed = OPTION_TRANSLATIONS.iter().find(|(of, option, _)| applies_to(command, of) && word == *option);
-        listed.map_or(Some(word), |(_, _, replacement)| replacement.map(OsString::from))
+    let translate_option = |word: OsString| {
+        let row = OPTION_TRANSLATIONS.iter().find(|(scope, option, _)| applies_to(command, scope) && word == *option);
+        row.map_or(Some(word), |(_, _, replacement)| replacement.map(OsString::from))
     };
-    Ok(line.into_iter().filter_map(option).chain(data).collect())
+    Ok(line.into_iter().filter_map(translate_option).chain(data).collect())
 }
 
-/// Adds advice to the error for a translated line, if the line looks like one for `etcdctl` or `redis-cli`.
+/// Adds advice to the error for a translated line, if the line seems to be meant for `etcdctl` or `redis-cli`.
 pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error {
     let command = command_name(root, line);
     let mut tips = match error.get(ContextKind::Suggested) {
@@ -261,8 +261,8 @@ pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error
     };
     let advice = match (error.kind(), error.get(ContextKind::InvalidArg)) {
         (ErrorKind::UnknownArgument, Some(ContextValue::String(option))) if option.starts_with('-') => {
-            let applies = |of, options| applies_to(command, of) && is_among(option.as_bytes(), options);
-            let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(of, options, _)| applies(of, options)) else {
+            let applies = |scope, options| applies_to(command, scope) && is_among(option.as_bytes(), options);
+            let Some((_, _, advice)) = OPTION_ADVICE.iter().find(|(scope, options, _)| applies(scope, options)) else {
                 return error;
             };
             // The option is not a typo, so spelling suggestions would mislead.
@@ -271,7 +271,7 @@ pub fn with_advice(root: &Command, line: &[OsString], mut error: Error) -> Error
             Some(advice)
         }
         (ErrorKind::UnknownArgument | ErrorKind::MissingRequiredArgument, _) => {
-            ARGUMENT_ADVICE.iter().find(|(of, _)| *of == command).map(|(_, advice)| advice)
+            ARGUMENT_ADVICE.iter().find(|(name, _)| *name == command).map(|(_, advice)| advice)
         }
         _ => None,
     };

@@ -1,4 +1,4 @@
-//! Mistakes on the command line are refused with a hint at the right form.
+//! Mistakes on the command line are refused with a hint that shows the correct form.
 
 use super::*;
 use clap::CommandFactory;
@@ -9,7 +9,7 @@ fn the_definition_is_consistent() {
 }
 
 #[test]
-fn defaults_named_by_the_help_are_correct() {
+fn defaults_shown_in_the_help_are_correct() {
     // The line breaks of the help are removed before comparing.
     let help = Arguments::command().render_help().to_string();
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -49,7 +49,7 @@ fn mistyped_option_is_not_parsed_as_data() {
 
 #[test]
 fn every_duration_and_size_takes_units() {
-    for (line, plain) in [
+    for (line, equivalent) in [
         ("ios --timeout 5m count", "ios --timeout 300s count"),
         ("ios lease grant 60", "ios lease grant 60s"),
         ("ios lease grant 1h30m", "ios lease grant 5400s"),
@@ -61,7 +61,7 @@ fn every_duration_and_size_takes_units() {
         ("ios bench run --value-size 1kB --seconds 1m", "ios bench run --value-size 1000 --seconds 60"),
         ("ios bench run --interval 2s --warm-up 0", "ios bench run --interval 2000 --warm-up 0s"),
     ] {
-        assert_same(line, plain);
+        assert_same(line, equivalent);
     }
     for (line, advice) in [
         ("ios --timeout 0 count", "longer than zero"),
@@ -95,7 +95,7 @@ fn member_ids_accept_the_n_prefix() {
 
 #[test]
 fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
-    for (line, same) in [
+    for (line, equivalent) in [
         ("set k v", "put k v"),
         ("-o json --timeout 1s SET k v", "-o json --timeout 1s put k v"),
         ("del k", "delete k"),
@@ -137,10 +137,10 @@ fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
         ("info", "status"),
         ("update k v", "put k v"),
         ("print", "ls"),
-        // Keys, values and the words of another program are not translated.
+        // Keys, values and the arguments of another program are not translated.
         ("set keys ping", "put -- keys ping"),
     ] {
-        assert_same(&format!("ios {line}"), &format!("ios {same}"));
+        assert_same(&format!("ios {line}"), &format!("ios {equivalent}"));
     }
     assert!(format!("{:?}", parse("ios lock l -- job --debug")).contains("--debug"));
 }
@@ -213,7 +213,7 @@ fn last_output_format_wins_and_unsupported_formats_are_refused() {
 }
 
 #[test]
-fn a_variable_whose_name_is_misspelt_is_refused() {
+fn a_misspelt_environment_variable_is_refused() {
     let error_for = |name: &str| {
         let line = ["ios", "count"].map(OsString::from);
         Arguments::parse_from(&line, &[name.to_owned()]).err().map(|error| error.to_string())

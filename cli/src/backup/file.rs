@@ -25,10 +25,10 @@ use std::{
 
 /// The size of one read, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
-/// Length of a date in the name of a file, such as `20261222T134006Z`.
+/// The length of the date in a file name, such as `20261222T134006Z`.
 const DATE_LENGTH: usize = 16;
 
-/// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup names `cluster` and
+/// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup records `cluster` and
 /// `member` as its origin.
 pub fn write(
     target: &Target,
@@ -37,9 +37,9 @@ pub fn write(
     history: &ConfigurationHistory,
 ) -> Result<Head, CommandError> {
     let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
-    let (mut encoder, first) = Encoder::begin(&head);
+    let (mut encoder, head_bytes) = Encoder::begin(&head);
     let mut writer = Writer::open(target)?;
-    writer.write(&first)?;
+    writer.write(&head_bytes)?;
     let mut snapshotter = Snapshotter::begin(state, history);
     while !snapshotter.is_over() {
         if let Some(bytes) = snapshotter.block(state, CHUNK_BYTES, |block| encoder.block(block)) {
@@ -68,28 +68,28 @@ pub(super) fn read_head(path: &Path) -> Option<Head> {
 /// [`Head`].
 pub fn dated(path: &Path, time: &str) -> PathBuf {
     let date: String = time.chars().filter(|letter| !matches!(letter, '-' | ':')).collect();
-    let (stem, end) = name_parts(path);
-    path.with_file_name(format!("{stem}-{date}{end}"))
+    let (stem, suffix) = name_parts(path);
+    path.with_file_name(format!("{stem}-{date}{suffix}"))
 }
 
 /// The stem of a file's name, and its extension with the dot. In a series, the date is between them.
 fn name_parts(path: &Path) -> (String, String) {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    let end = path.extension().map_or(String::new(), |extension| format!(".{}", extension.to_string_lossy()));
-    (stem, end)
+    let suffix = path.extension().map_or(String::new(), |extension| format!(".{}", extension.to_string_lossy()));
+    (stem, suffix)
 }
 
-/// Whether this is the name of a backup in the series of `path`.
+/// Whether `name` is the name of a backup in the series of `path`.
 pub(super) fn is_in_series(path: &Path, name: &str) -> bool {
-    let (stem, end) = name_parts(path);
-    let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&end));
+    let (stem, suffix) = name_parts(path);
+    let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&suffix));
     date.is_some_and(|date| {
-        let is_date = |(position, letter): (usize, char)| match position {
+        let fits_format = |(position, letter): (usize, char)| match position {
             8 => letter == 'T',
             15 => letter == 'Z',
             _ => letter.is_ascii_digit(),
         };
-        date.len() == DATE_LENGTH && date.chars().enumerate().all(is_date)
+        date.len() == DATE_LENGTH && date.chars().enumerate().all(fits_format)
     })
 }
 
@@ -158,7 +158,7 @@ fn open(path: &Path) -> Result<Box<dyn Read>, CommandError> {
     }
 }
 
-/// Reads a backup once, and restores its state in memory for a cluster with this configuration.
+/// Reads a backup in a single pass, and restores its state in memory for a cluster with this configuration.
 pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, CommandError> {
     let name = if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
     let invalid = |why: &str| CommandError::new(Exit::NotDone, format!("{name} {why}"));
@@ -202,17 +202,17 @@ pub fn read(path: &Path, configuration: &Configuration) -> Result<Backup, Comman
             left -= chunk.len();
         }
     }
-    let (expected, mut end) = (checksum.end(), Vec::new());
-    input.take(expected.len() as u64 + 1).read_to_end(&mut end).map_err(unreadable)?;
-    if end.len() < expected.len() {
+    let (expected, mut trailer) = (checksum.end(), Vec::new());
+    input.take(expected.len() as u64 + 1).read_to_end(&mut trailer).map_err(unreadable)?;
+    if trailer.len() < expected.len() {
         return Err(truncated());
     }
     let configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
     let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
-    if end != expected || state.revision() != head.revision {
+    if trailer != expected || state.revision() != head.revision {
         return Err(damaged());
     }
-    Ok(Backup { head, bytes: bytes + (line.len() + end.len()) as u64, state, configuration })
+    Ok(Backup { head, bytes: bytes + (line.len() + trailer.len()) as u64, state, configuration })
 }
 
 #[cfg(test)]

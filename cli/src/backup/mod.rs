@@ -1,4 +1,4 @@
-//! `ios backup` copies the state of a running cluster to a file, `ios restore` bootstraps a new cluster from it.
+//! `ios backup` copies the state of a running cluster to a file; `ios restore` bootstraps a new cluster from it.
 //!
 //! A backup holds every write that was acknowledged before the command began: the command reads the current revision as
 //! any linearizable read does, then asks a member that has reached that revision for a snapshot. It prefers followers,
@@ -75,8 +75,8 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-fn wait(length: Span) {
-    thread::sleep(Duration::from_nanos(length.0));
+fn wait(duration: Span) {
+    thread::sleep(Duration::from_nanos(duration.0));
 }
 
 /// Takes one backup, and prints its file, revision, member and size.
@@ -167,7 +167,7 @@ fn copy(global: &Global, is_stale: bool, target: &Target) -> Result<(Head, u64),
     }
 }
 
-/// The revision of a linearizable read.
+/// The current revision, obtained by a linearizable read.
 fn current_revision(global: &Global) -> Result<Revision, CommandError> {
     let empty_request = encode_list(&[Transaction::default().operation()]);
     let mut connection = Connection::open(global)?;
@@ -179,7 +179,7 @@ fn current_revision(global: &Global) -> Result<Revision, CommandError> {
     Ok(answer.revision)
 }
 
-/// The members that have reached a revision: followers before the leader, then by highest applied index.
+/// The members that have reached `revision`: followers before the leader, then by highest applied index.
 fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Vec<Source>, CommandError> {
     let source = |PolledMember { endpoint, answer, .. }| Some(Source { endpoint, status: answer.ok()?.status });
     let mut sources: Vec<Source> = members::ask_all(global)?.into_iter().filter_map(source).collect();
@@ -188,18 +188,18 @@ fn sources(global: &Global, cluster: ClusterId, revision: Revision) -> Result<Ve
     Ok(sources)
 }
 
-/// Copies the snapshot of `source` to `target`. Uses the fresh writer in `unused` if there is one, and otherwise opens
-/// the target again.
+/// Copies the snapshot of `source` to `target`. Uses the fresh writer in `unused_writer` if there is one, and
+/// otherwise opens the target again.
 fn copy_from(
     cluster: ClusterId,
     source: &Source,
-    (target, unused): (&Target, &mut Option<Writer>),
+    (target, unused_writer): (&Target, &mut Option<Writer>),
     timeout: Span,
 ) -> Result<(Head, u64), CopyError> {
     let copy = SnapshotCopy::begin(cluster, source.endpoint.as_str(), source.status.applied, timeout)?;
     let snapshot = copy.snapshot();
     let head = Head::new(cluster, source.status.node, unix_ns(), snapshot.revision, snapshot.seal.index);
-    let writer = unused.take().map_or_else(|| Writer::open(target), Ok)?;
+    let writer = unused_writer.take().map_or_else(|| Writer::open(target), Ok)?;
     match write(copy, &head, writer) {
         Ok(bytes) => Ok((head, bytes)),
         // A stream cannot be rewound for a retry.
@@ -214,8 +214,8 @@ fn copy_from(
 
 fn write(mut copy: SnapshotCopy, head: &Head, mut writer: Writer) -> Result<u64, CopyError> {
     let invalid = |_| io::Error::other("what it sent is not a snapshot");
-    let (mut encoder, first) = Encoder::begin(head);
-    writer.write(&first)?;
+    let (mut encoder, head_bytes) = Encoder::begin(head);
+    writer.write(&head_bytes)?;
     let mut clock = Clock::default();
     let mut started = clock.now();
     while let Some(block) = copy.next_block()? {

@@ -1,4 +1,4 @@
-//! `ios restore` formats the data directory of an initial member of a new cluster with the state of a backup.
+//! `ios restore` initializes a data directory from a backup, for one of the initial members of a new cluster.
 
 use super::{
     arguments::Restore,
@@ -29,10 +29,10 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         return Err(CommandError::new(Exit::Usage, message));
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
-    let choice = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
+    let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
     let mut origin = Origin::Empty;
     let write =
-        || iosdb_server::restore(&data, id, &config.configuration, state, choice).map(|restored| origin = restored);
+        || iosdb_server::restore(&data, id, &config.configuration, state, policy).map(|restored| origin = restored);
     write_for_owner(&data, write).map_err(|error| match error {
         ServerError::Directory(DirectoryError::Formatted(path)) => {
             let path = path.display();
@@ -46,10 +46,10 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     })?;
     let (file, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config: file, data: &data, listen: &listen, log: None };
-    let kept = if arguments.drop_leases { keys - leased_keys } else { keys };
-    notice(format_args!("restored {id} of a new cluster with {kept} keys, as of revision {}", head.revision));
+    let key_count = if arguments.drop_leases { keys - leased_keys } else { keys };
+    notice(format_args!("restored {id} of a new cluster with {key_count} keys, as of revision {}", head.revision));
     if leases > 0 {
-        let lease_handling = match choice {
+        let lease_handling = match policy {
             RestoredLeases::Keep => "stay under new ids, and their time starts again; --drop-leases leaves them out",
             RestoredLeases::Drop => "are left out",
         };

@@ -34,19 +34,19 @@ impl SnapshotCopy {
         timeout: Span,
     ) -> io::Result<SnapshotCopy> {
         let mut connection = DirectConnection::to_member(cluster, &address.into(), timeout)?;
-        let mut progress = None;
+        let mut last_written = None;
         loop {
             match connection.ask(&ClientRequest::new(0, Admin::Snapshot { above }))? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                     return Ok(Self { connection, timeout, snapshot: *snapshot, next: 0, checksum: 0 });
                 }
-                ClientResponse::Snapshot { written, .. } if progress.replace(written) != Some(written) => {
+                ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
                     connection.set_timeout(timeout)
                 }
                 ClientResponse::Snapshot { .. } => {}
                 other => return Err(unexpected(&other)),
             }
-            pause(&mut connection, "it takes no snapshot; perhaps it sends one to another member")?;
+            wait_to_retry(&mut connection, "it takes no snapshot; perhaps it sends one to another member")?;
         }
     }
 
@@ -58,8 +58,8 @@ impl SnapshotCopy {
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
         let seal = self.snapshot.seal;
         if self.next == seal.blocks() {
-            let is_whole = self.checksum == seal.checksum;
-            return if is_whole { Ok(None) } else { Err(io::Error::other("what it sent does not fit its checksum")) };
+            let is_intact = self.checksum == seal.checksum;
+            return if is_intact { Ok(None) } else { Err(io::Error::other("what it sent does not fit its checksum")) };
         }
         self.connection.set_timeout(self.timeout);
         loop {
@@ -75,13 +75,13 @@ impl SnapshotCopy {
                 ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
                 other => return Err(unexpected(&other)),
             }
-            pause(&mut self.connection, "it sends too many other blocks")?;
+            wait_to_retry(&mut self.connection, "it sends too many other blocks")?;
         }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the caller has asked to wait, and nobody else does")]
-fn pause(connection: &mut DirectConnection, why: &str) -> io::Result<()> {
+fn wait_to_retry(connection: &mut DirectConnection, why: &str) -> io::Result<()> {
     if connection.has_timed_out() {
         return Err(io::Error::new(io::ErrorKind::TimedOut, why));
     }

@@ -20,7 +20,7 @@ use std::{
 /// Bytes that are written between two syncs. A single sync of the whole file would stall the syncs of a member on the
 /// same disk.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
-/// The limit of Linux for a chain of symbolic links.
+/// The longest chain of symbolic links that Linux follows.
 const LINKS_MAX: usize = 40;
 
 pub enum Target {
@@ -39,9 +39,9 @@ impl Target {
         if path.as_os_str() == "-" || found.as_ref().is_some_and(is_stdout) {
             return if io::stdout().is_terminal() { Err(terminal_error(path)) } else { Ok(Self::Stdout) };
         }
-        let names_directory = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match found {
-            found if names_directory || found.as_ref().is_some_and(Metadata::is_dir) => {
+            found if is_directory_name || found.as_ref().is_some_and(Metadata::is_dir) => {
                 invalid(format!("is a directory. Name a file in it, such as {}", path.join("ios.backup").display()))
             }
             Some(found) if found.file_type().is_fifo() || found.file_type().is_char_device() => {
@@ -103,7 +103,7 @@ impl Writer {
         let (file, path, unfinished) = match target {
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
             Target::Stream(path) => {
-                // A device must be open before it can be tested for being a terminal.
+                // The only way to tell whether a device is a terminal is to open it first.
                 let file = File::options().write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed()).open(path);
                 if file.as_ref().is_ok_and(File::is_terminal) {
                     return Err(terminal_error(path));
@@ -132,7 +132,7 @@ impl Writer {
         self.written += bytes.len() as u64;
         if self.unfinished.is_some() && before / SYNC_INTERVAL_BYTES < self.written / SYNC_INTERVAL_BYTES {
             self.file.sync_data().map_err(failed("write", &self.path))?;
-            // The file is not read soon, so it should not occupy the page cache.
+            // The file will not be read soon, so it should not occupy the page cache.
             #[cfg(target_os = "linux")]
             if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
                 tracing::debug!(%error, "the backup stays in the page cache");

@@ -1,4 +1,4 @@
-//! Watches and leases that exist during a measurement, held by a client on a thread of its own.
+//! Background load: watches and leases that a client on a separate thread holds during a measurement.
 
 use super::report::histogram;
 use crate::exit::{CommandError, Exit};
@@ -67,12 +67,12 @@ impl BackgroundClient {
         let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client.clone() };
         let driver = Driver::new(endpoints, options).map_err(|error| CommandError::system("make a client", error))?;
         let stop = Arc::new(AtomicBool::new(false));
-        let (ready, is_ready) = channel();
-        let stopped = stop.clone();
+        let (ready, ready_receiver) = channel();
+        let worker_stop = stop.clone();
         #[expect(clippy::disallowed_methods, reason = "it must not wait for the load generator")]
-        let thread = thread::spawn(move || Worker::new(background, driver).run(&ready, &stopped));
+        let thread = thread::spawn(move || Worker::new(background, driver).run(&ready, &worker_stop));
         let client = Self { thread, stop };
-        match is_ready.recv() {
+        match ready_receiver.recv() {
             Ok(()) => Ok(client),
             // The thread has ended with an error, which `stop` returns.
             Err(_) => client.stop().and(Err(CommandError::new(Exit::Error, "no watches"))),
@@ -195,6 +195,7 @@ impl Worker {
         }
     }
 
+    /// The number of watch events that have not arrived yet for answered writes.
     fn missing(&self) -> u64 {
         self.writes
             .values()
@@ -242,29 +243,29 @@ impl Worker {
         }
     }
 
-    /// Executes `count` requests, all of which must succeed. Returns the last revision.
+    /// Executes `count` requests, all of which must succeed. Returns the highest revision.
     fn execute<'a>(
         &mut self,
         count: u32,
         request: impl Fn(u32) -> Vec<Operation<'a>>,
     ) -> Result<Revision, CommandError> {
-        let (mut sent, mut ended, mut last) = (0, 0, Revision(0));
-        while ended < count {
-            while sent < count && ((sent - ended) as usize) < IN_FLIGHT_MAX {
+        let (mut sent, mut completed, mut highest) = (0, 0, Revision(0));
+        while completed < count {
+            while sent < count && ((sent - completed) as usize) < IN_FLIGHT_MAX {
                 self.submit(&request(sent));
                 sent += 1;
             }
             let limit = self.driver.now() + TIMEOUT;
             self.driver.turn(Some(limit)).map_err(|error| CommandError::system("wait for answers", error))?;
             for Completion { outcome, .. } in self.driver.completions() {
-                ended += 1;
+                completed += 1;
                 match outcome {
-                    Outcome::Done { revision, .. } => last = last.max(revision),
+                    Outcome::Done { revision, .. } => highest = highest.max(revision),
                     Outcome::NotDone { why } => return Err(CommandError::not_done(&why)),
                     Outcome::Unknown { why } => return Err(CommandError::unknown(&why)),
                 }
             }
         }
-        Ok(last)
+        Ok(highest)
     }
 }

@@ -1,8 +1,8 @@
 //! CPU time of the load generator, and of the servers if they run on this machine.
 //!
-//! Server processes are found by their listen addresses: `/proc/net/tcp` has the socket of an address, and
-//! `/proc/PID/fd` the sockets of a process. Without `/proc`, or without permission to read it, the time of the servers
-//! is reported as not known.
+//! Server processes are found by their listen addresses: `/proc/net/tcp` maps addresses to sockets, and
+//! `/proc/PID/fd` lists the sockets of a process. Without `/proc`, or without permission to read it, the servers' CPU
+//! time is reported as unknown.
 
 use iosdb_client::driver::{ask, find_cluster};
 use iosdb_core::{
@@ -51,20 +51,20 @@ impl CpuTime {
 impl Servers {
     /// Finds the processes on this machine that serve `endpoints` or are other members of the same cluster.
     pub fn find(endpoints: &[String]) -> Self {
-        let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| look_up(text)).collect();
+        let mut addresses: BTreeSet<SocketAddr> = endpoints.iter().filter_map(|text| resolve(text)).collect();
         let cluster = find_cluster(endpoints, QUERY_TIMEOUT.times(endpoints.len() as u64)).ok();
         let members = cluster.and_then(|cluster| addresses.iter().find_map(|address| members(cluster, *address)));
         if let Some(members) = members {
             addresses = members;
         }
-        let listening = listening();
-        let holder = |address: &SocketAddr| {
+        let listening = listening_sockets();
+        let local_sockets = |address: &SocketAddr| {
             let is_local = TcpListener::bind((address.ip(), 0)).is_ok();
-            let anywhere = [address.ip(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-            let sockets = anywhere.iter().filter_map(|ip| listening.get(&SocketAddr::new(*ip, address.port())));
+            let bind_ips = [address.ip(), Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+            let sockets = bind_ips.iter().filter_map(|ip| listening.get(&SocketAddr::new(*ip, address.port())));
             is_local.then(|| sockets.copied().collect::<Vec<u64>>())
         };
-        let sockets: Vec<Vec<u64>> = addresses.iter().filter_map(holder).filter(|held| !held.is_empty()).collect();
+        let sockets: Vec<Vec<u64>> = addresses.iter().filter_map(local_sockets).filter(|it| !it.is_empty()).collect();
         let holders = holders(&sockets.concat().into_iter().collect());
         let found = sockets.iter().filter(|sockets| sockets.iter().any(|socket| holders.contains_key(socket))).count();
         Self { pids: holders.into_values().collect(), found, members: addresses.len() }
@@ -79,7 +79,7 @@ impl Servers {
     /// Reads the processor time used so far.
     pub fn used(&self) -> CpuTime {
         let client = thread_processor_time();
-        // If a process has ended, the sum is useless.
+        // If a process has ended, the sum would be incomplete, so none is reported.
         let sum: Option<u64> = self.pids.iter().map(|pid| processor_time(*pid)).sum();
         let servers = sum.filter(|_| !self.pids.is_empty()).map(Span);
         CpuTime { client, servers }
@@ -87,7 +87,7 @@ impl Servers {
 }
 
 /// Resolves an endpoint.
-fn look_up(endpoint: &str) -> Option<SocketAddr> {
+fn resolve(endpoint: &str) -> Option<SocketAddr> {
     Address::from(endpoint).find(Duration::from_nanos(QUERY_TIMEOUT.0)).ok()?.into_iter().next()
 }
 
@@ -97,20 +97,20 @@ fn members(cluster: ClusterId, address: SocketAddr) -> Option<BTreeSet<SocketAdd
         ClientResponse::Members { cluster: Some(remote), members, .. }
             if remote.id == cluster && !members.is_empty() =>
         {
-            members.values().map(|text| look_up(text)).collect()
+            members.values().map(|text| resolve(text)).collect()
         }
         _ => None,
     }
 }
 
 /// The inodes of all listening TCP sockets, by address.
-fn listening() -> BTreeMap<SocketAddr, u64> {
+fn listening_sockets() -> BTreeMap<SocketAddr, u64> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].into_iter().filter_map(|path| fs::read_to_string(path).ok());
-    tables.flat_map(|table| table.lines().skip(1).filter_map(listener).collect::<Vec<_>>()).collect()
+    tables.flat_map(|table| table.lines().skip(1).filter_map(parse_listener).collect::<Vec<_>>()).collect()
 }
 
 /// Parses a line of `/proc/net/tcp`; `None` if the socket does not listen.
-fn listener(line: &str) -> Option<(SocketAddr, u64)> {
+fn parse_listener(line: &str) -> Option<(SocketAddr, u64)> {
     const LISTENING: &str = "0A";
     let fields: Vec<&str> = line.split_whitespace().collect();
     let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
@@ -153,7 +153,7 @@ fn processor_time(pid: u32) -> Option<u64> {
 }
 
 fn processor_ticks(stat: &str) -> Option<u64> {
-    // The second field is a name in brackets, which may contain anything. `utime` and `stime` are fields 14 and 15.
+    // The second field is a name in parentheses, which may contain anything. `utime` and `stime` are fields 14 and 15.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }
@@ -166,12 +166,12 @@ mod tests {
     fn proc_tables_are_parsed() {
         let line = "   0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000  0 40123 1 0 100";
         if cfg!(target_endian = "little") {
-            assert_eq!(listener(line), Some(("127.0.0.1:8080".parse().unwrap(), 40123)));
-            let six = line.replace("0100007F", "00000000000000000000000001000000");
-            assert_eq!(listener(&six), Some(("[::1]:8080".parse().unwrap(), 40123)));
+            assert_eq!(parse_listener(line), Some(("127.0.0.1:8080".parse().unwrap(), 40123)));
+            let ipv6_line = line.replace("0100007F", "00000000000000000000000001000000");
+            assert_eq!(parse_listener(&ipv6_line), Some(("[::1]:8080".parse().unwrap(), 40123)));
         }
-        assert_eq!(listener(&line.replace(" 0A ", " 01 ")), None, "connected, not listening");
-        assert_eq!(listener("nonsense"), None);
+        assert_eq!(parse_listener(&line.replace(" 0A ", " 01 ")), None, "connected, not listening");
+        assert_eq!(parse_listener("nonsense"), None);
         let stat = "77 (a (strange) name) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 100 0 0";
         assert_eq!(processor_ticks(stat), Some(300));
     }
@@ -181,7 +181,7 @@ mod tests {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let Servers { pids, found, members } = Servers::find(&[address.to_string()]);
-        let own = BTreeSet::from_iter(cfg!(target_os = "linux").then(std::process::id));
-        assert_eq!((found, members, pids), (own.len(), 1, own));
+        let expected = BTreeSet::from_iter(cfg!(target_os = "linux").then(std::process::id));
+        assert_eq!((found, members, pids), (expected.len(), 1, expected));
     }
 }

@@ -1,6 +1,6 @@
 //! CSV files with the results of `ios bench`, in the format of the Go prototype, so that its scripts can read them.
 //!
-//! - `latency.csv`, without a heading: `start_unix_ns,request_id,latency_ns,tries,readonly`, a line per successful
+//! - `latency.csv`, without a header row: `start_unix_ns,request_id,latency_ns,tries,readonly`, a line per successful
 //!   request.
 //! - `results.csv`: `clients,total time [ms],throughput [req/sec],throughput [Kbps]`, a line per run.
 //!
@@ -27,10 +27,10 @@ impl CsvFiles {
     pub fn open(directory: &Path) -> Result<Self, CommandError> {
         let open = |name: &str| File::options().create(true).append(true).open(directory.join(name));
         let files = fs::create_dir_all(directory).and_then(|()| Ok((open("latency.csv")?, open("results.csv")?)));
-        let (latency, mut results) = files.map_err(|error| failed(directory, error))?;
+        let (latency, mut results) = files.map_err(|error| write_error(directory, error))?;
         let is_new = results.metadata().is_ok_and(|metadata| metadata.len() == 0);
         if is_new {
-            writeln!(results, "{HEADING}").map_err(|error| failed(directory, error))?;
+            writeln!(results, "{HEADING}").map_err(|error| write_error(directory, error))?;
         }
         Ok(Self { latency: BufWriter::with_capacity(1 << 20, latency), results, directory: directory.to_owned() })
     }
@@ -51,10 +51,10 @@ impl CsvFiles {
     pub fn append_run(&mut self, clients: u32, total: Span, per_second: f64, kbps: f64) -> Result<(), CommandError> {
         let row = format!("{clients},{},{per_second:.2},{kbps:.2}", total.0 / 1_000_000);
         let written = self.latency.flush().and_then(|()| writeln!(self.results, "{row}"));
-        written.map_err(|error| failed(&self.directory, error))
+        written.map_err(|error| write_error(&self.directory, error))
     }
 }
 
-fn failed(directory: &Path, error: io::Error) -> CommandError {
+fn write_error(directory: &Path, error: io::Error) -> CommandError {
     CommandError::system(&format!("write results in {}", directory.display()), error)
 }

@@ -4,8 +4,8 @@
 //! slow server gets fewer requests.
 //!
 //! *Open loop.* Request i is due at begin + i / rate. An idle client sends it at once; if all clients are busy, it
-//! waits. Latency counts from the due time, so it includes this wait. If a server stalls for a second, all requests of
-//! that second show it, not only the few that were in flight: there is no coordinated omission.
+//! waits. Latency counts from the due time, so it includes this wait. A one-second server stall thus shows in
+//! every request due in that second, not only in the few that were in flight: there is no coordinated omission.
 //!
 //! Latency is measured for requests that are due in the *measurement window*, which begins after the warm-up.
 //! Throughput counts requests that succeed within the window. If the window has a fixed length, throughput includes
@@ -126,9 +126,9 @@ fn run_requests(
     mut request: impl FnMut(u64) -> (ExecutionMode, Bytes),
 ) -> Result<(), CommandError> {
     let concurrency = u64::from(plan.sessions().0 * CLIENTS_PER_SESSION);
-    let (mut submitted, mut ended) = (0, 0);
-    while ended < count {
-        while submitted < count && submitted - ended < concurrency {
+    let (mut submitted, mut completed) = (0, 0);
+    while completed < count {
+        while submitted < count && submitted - completed < concurrency {
             let deadline = driver.now() + plan.timeout;
             let (execution_mode, payload) = request(submitted);
             driver.submit(execution_mode, payload, deadline);
@@ -136,7 +136,7 @@ fn run_requests(
         }
         driver.turn(None).map_err(poll_failed)?;
         let last_error = driver.completions().fold(None, |last_error, completion| {
-            ended += 1;
+            completed += 1;
             match completion.outcome {
                 Outcome::Done { .. } => last_error,
                 Outcome::NotDone { why } => Some(CommandError::not_done(&why)),
@@ -209,26 +209,26 @@ impl<'a> Generator<'a> {
     }
 
     fn run(&mut self, on_progress: OnProgress<'_>) -> Result<(), CommandError> {
-        let mut ended = Vec::new();
+        let mut completions = Vec::new();
         let mut progress_at = Time::ZERO;
         loop {
             let now = self.driver.now();
             self.change_phase(now);
             while let Some(due) = self.next_due().filter(|due| *due <= now) {
-                self.begin(due, now);
+                self.send_request(due, now);
             }
             if matches!(self.phase, Phase::Draining { .. }) && self.pending.in_flight == 0 {
                 return Ok(());
             }
             if now >= progress_at {
                 progress_at = now + PROGRESS_INTERVAL;
-                let (done, all) = self.progress(now);
-                on_progress(done, all);
+                let (done, total) = self.progress(now);
+                on_progress(done, total);
             }
-            let limit = [self.next_due(), self.phase_ends(), Some(progress_at)].into_iter().flatten().min();
+            let limit = [self.next_due(), self.phase_deadline(), Some(progress_at)].into_iter().flatten().min();
             self.driver.turn(limit).map_err(poll_failed)?;
-            ended.extend(self.driver.completions());
-            for completion in ended.drain(..) {
+            completions.extend(self.driver.completions());
+            for completion in completions.drain(..) {
                 self.handle_completion(completion)?;
             }
         }
@@ -244,7 +244,7 @@ impl<'a> Generator<'a> {
         if all_sent { None } else { self.schedule.next_due() }
     }
 
-    fn phase_ends(&self) -> Option<Time> {
+    fn phase_deadline(&self) -> Option<Time> {
         match (self.phase, self.plan.workload.length) {
             (Phase::WarmUp { until }, _) => Some(until),
             (Phase::Measuring { since, .. }, Length::Time(length)) => Some(since + length),
@@ -259,25 +259,25 @@ impl<'a> Generator<'a> {
                 self.phase = Phase::Measuring { since: until, used: self.servers.used() };
             }
             (Phase::Measuring { since, used }, Length::Time(length)) if now >= since + length => {
-                self.end(since, since + length, used);
+                self.end_window(since, since + length, used);
             }
             (Phase::Measuring { since, used }, Length::Requests(requests))
                 if self.due >= requests && self.pending.in_flight == 0 =>
             {
-                self.end(since, now, used);
+                self.end_window(since, now, used);
             }
             _ => {}
         }
     }
 
-    fn end(&mut self, since: Time, until: Time, used: CpuTime) {
+    fn end_window(&mut self, since: Time, until: Time, used: CpuTime) {
         self.measured.window = until.since(since);
         self.measured.used = self.servers.used().since(used);
         self.measured.behind = self.schedule.behind(until);
         self.phase = Phase::Draining { until };
     }
 
-    fn begin(&mut self, due: Time, now: Time) {
+    fn send_request(&mut self, due: Time, now: Time) {
         self.schedule.begin();
         let (read, request) = self.requests.next_request();
         let execution_mode = if read { ExecutionMode::Read(self.plan.read) } else { ExecutionMode::Write };
@@ -295,7 +295,7 @@ impl<'a> Generator<'a> {
     fn handle_completion(&mut self, completion: Completion) -> Result<(), CommandError> {
         let Some(request) = self.pending.end(completion.operation) else { return Ok(()) };
         self.schedule.end(completion.at);
-        let within = match self.phase {
+        let is_in_window = match self.phase {
             Phase::WarmUp { .. } => return Ok(()),
             Phase::Measuring { since, .. } => match self.plan.workload.length {
                 Length::Time(length) => completion.at >= since && completion.at < since + length,
@@ -303,15 +303,15 @@ impl<'a> Generator<'a> {
             },
             Phase::Draining { until } => completion.at < until,
         };
-        let done = matches!(completion.outcome, Outcome::Done { .. });
-        if done && within {
+        let succeeded = matches!(completion.outcome, Outcome::Done { .. });
+        if succeeded && is_in_window {
             self.measured.done_in_window += 1;
             self.measured.bytes_in_window += (self.plan.workload.key_size + self.plan.workload.value_size) as u64;
         }
         let Some(number) = request.number else { return Ok(()) };
         let took = completion.at.since(request.due);
         self.measured.record(request.read, took, &completion);
-        if let Some(csv_files) = self.csv_files.as_mut().filter(|_| done) {
+        if let Some(csv_files) = self.csv_files.as_mut().filter(|_| succeeded) {
             let start = request.due.0.wrapping_add(self.unix_offset);
             let written = csv_files.append_request(start, number, took, completion.tries, request.read);
             written.map_err(|error| CommandError::system("write latency.csv", error))?;
@@ -384,7 +384,7 @@ mod tests {
         assert!(pending.end(OperationId(3)).is_none());
         for number in [8, 7, 9] {
             assert_eq!(pending.end(OperationId(number)).unwrap().due, Time(number));
-            assert!(pending.end(OperationId(number)).is_none(), "once");
+            assert!(pending.end(OperationId(number)).is_none(), "a request ends only once");
         }
         assert_eq!((pending.in_flight, pending.requests.len()), (0, 0));
         pending.begin(OperationId(20), request(20));

@@ -1,4 +1,4 @@
-//! A temporary cluster, for benchmarks whose command line names no cluster.
+//! A temporary cluster, for benchmarks whose command line specifies no cluster.
 
 use crate::{children::program::own_path, exit::CommandError, options::Global, temp_dir, temporary::Temporary};
 use iosdb_core::Span;
@@ -16,8 +16,9 @@ impl TempDir {
     pub fn create(parent: &Path) -> Result<Self, CommandError> {
         let path = temp_dir::create(parent, "ios-bench")?;
         let log = path.join("log");
-        let made = Temporary::create(path, |_| fs::create_dir(&log));
-        let (directory, ()) = made.map_err(|error| CommandError::system(&format!("make {}", log.display()), error))?;
+        let result = Temporary::create(path, |_| fs::create_dir(&log));
+        let (directory, ()) =
+            result.map_err(|error| CommandError::system(&format!("make {}", log.display()), error))?;
         Ok(Self(directory))
     }
 
@@ -26,7 +27,7 @@ impl TempDir {
     }
 }
 
-/// True if the command line names no cluster.
+/// True if the command line specifies no cluster.
 pub fn is_needed(global: &Global) -> bool {
     global.endpoints.is_empty() && global.config.is_none()
 }

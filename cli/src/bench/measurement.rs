@@ -5,11 +5,10 @@ use hdrhistogram::Histogram;
 use iosdb_client::driver::Completion;
 use iosdb_core::{Span, client::Outcome};
 
-/// The measured requests of one run. Only successful requests count for latency and throughput.
+/// The measured requests of one run. Only successful requests count towards latency and throughput.
 pub struct Measurement {
     pub clients: u32,
-    /// The length of the measurement window, which excludes the warm-up. Below, "the window" means the measurement
-    /// window.
+    /// The length of the measurement window ("the window" below), which excludes the warm-up.
     pub window: Span,
     /// Latencies in nanoseconds of successful writes that were due in the window.
     pub puts: Histogram<u64>,
@@ -104,8 +103,8 @@ impl Measurement {
 
     /// Microseconds of processor time per successful request: of the load generator, and of the servers if known.
     pub fn processor_us(&self) -> (f64, Option<f64>) {
-        let each = |used: Span| used.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
-        (each(self.used.client), self.used.servers.map(each))
+        let per_request = |used: Span| used.0 as f64 / 1000.0 / self.done_in_window.max(1) as f64;
+        (per_request(self.used.client), self.used.servers.map(per_request))
     }
 
     fn seconds(&self) -> f64 {

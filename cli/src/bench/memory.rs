@@ -8,9 +8,9 @@ pub struct Baseline(Vec<(u32, u64)>);
 /// Reads the current memory of processes and resets their peaks. Processes that cannot be read are left out.
 pub fn take_baseline(pids: &BTreeSet<u32>) -> Baseline {
     let bytes = pids.iter().filter_map(|pid| {
-        // Without permission the peak covers the whole lifetime of the process, so the growth is an upper bound.
+        // If the reset is not permitted, the peak covers the process's lifetime, so the growth is an upper bound.
         let _ = fs::write(format!("/proc/{pid}/clear_refs"), "5");
-        Some((*pid, read(*pid, "VmRSS:")?))
+        Some((*pid, read_status_bytes(*pid, "VmRSS:")?))
     });
     Baseline(bytes.collect())
 }
@@ -18,14 +18,15 @@ pub fn take_baseline(pids: &BTreeSet<u32>) -> Baseline {
 impl Baseline {
     /// How far the peak of each process exceeds its baseline, in bytes. Sorted in ascending order.
     pub fn growth(&self) -> Vec<u64> {
-        let grown = self.0.iter().filter_map(|(pid, bytes)| Some(read(*pid, "VmHWM:")?.saturating_sub(*bytes)));
-        let mut grown: Vec<u64> = grown.collect();
-        grown.sort_unstable();
-        grown
+        let increases =
+            self.0.iter().filter_map(|(pid, bytes)| Some(read_status_bytes(*pid, "VmHWM:")?.saturating_sub(*bytes)));
+        let mut increases: Vec<u64> = increases.collect();
+        increases.sort_unstable();
+        increases
     }
 }
 
-fn read(pid: u32, field: &str) -> Option<u64> {
+fn read_status_bytes(pid: u32, field: &str) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
     line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kb| kb << 10)
@@ -39,8 +40,8 @@ mod tests {
     fn peak_memory_counts_after_it_is_freed() {
         let baseline = take_baseline(&BTreeSet::from([std::process::id()]));
         drop(std::hint::black_box(vec![1u8; 64 << 20]));
-        let grown = baseline.growth();
-        assert!(grown.len() == 1 && grown[0] > 32 << 20, "{grown:?}");
+        let increases = baseline.growth();
+        assert!(increases.len() == 1 && increases[0] > 32 << 20, "{increases:?}");
         assert!(take_baseline(&BTreeSet::from([u32::MAX])).growth().is_empty());
     }
 }

@@ -4,9 +4,9 @@
 //! | --- | --- | --- |
 //! | `disk`, `put` | synced writes; single puts, compared with synced writes | [`probe`] |
 //! | `run` | many clients at once, in a closed or an open loop | [`load`] |
-//! | `sweep` | the same for several numbers of clients | this one |
+//! | `sweep` | the same for a range of client counts | this one |
 //!
-//! If the command line names no cluster, a temporary one is started ([`local`]). The results of a run
+//! If the command line specifies no cluster, a temporary one is started ([`local`]). The results of a run
 //! ([`measurement`]) are printed ([`report`]) and optionally appended to CSV files ([`csv`]). Failed requests are
 //! counted separately and never as throughput.
 
@@ -44,7 +44,7 @@ use measurement::Measurement;
 use std::io::{IsTerminal, stderr};
 use workload::{Length, Workload};
 
-/// `ios bench run`: measures one number of clients.
+/// `ios bench run`: runs one measurement with a fixed number of clients.
 pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
     let workload = Workload::new(&bench.load)?;
     if bench.rate.is_some() && workload.interval > Span::ZERO {
@@ -62,11 +62,11 @@ pub fn run(global: &Global, bench: &BenchRun) -> Result<Exit, CommandError> {
         let run = run_once(plan, servers, csv_files.as_mut())?;
         let background_result = client.map(background::BackgroundClient::stop).transpose()?;
         report::run(global, &run.0, servers, &run.1, background_result.as_ref())?;
-        verdict(&[run])
+        ensure_measured(&[run])
     })
 }
 
-/// The watches and leases of the command line, if there are any.
+/// The watches and leases that the command line asks for, if any.
 fn background_load(bench: &BenchRun, workload: &Workload) -> Option<BackgroundLoad> {
     let window = if let Length::Time(window) = workload.length { window } else { Span::ZERO };
     let refreshes_for = bench.load.warm_up + Span(window.0 / 2);
@@ -79,7 +79,7 @@ fn background_load(bench: &BenchRun, workload: &Workload) -> Option<BackgroundLo
     })
 }
 
-/// `ios bench sweep`: measures several numbers of clients, one after the other.
+/// `ios bench sweep`: repeats the measurement for a range of client counts.
 pub fn sweep(global: &Global, bench: &BenchSweep) -> Result<Exit, CommandError> {
     let workload = Workload::new(&bench.load)?;
     if bench.clients_min > bench.clients_max {
@@ -95,7 +95,7 @@ pub fn sweep(global: &Global, bench: &BenchSweep) -> Result<Exit, CommandError> 
             runs.push(run_once(plan, servers, csv_files.as_mut())?);
         }
         report::sweep(global, servers, &runs)?;
-        verdict(&runs)
+        ensure_measured(&runs)
     })
 }
 
@@ -106,7 +106,7 @@ struct Target {
     client: ClientOptions,
 }
 
-/// Runs `measure` on the cluster that the command line names, or else on a temporary one.
+/// Runs `measure` on the cluster that the command line specifies, or else on a temporary one.
 fn on_cluster(
     global: &Global,
     load: &Load,
@@ -147,8 +147,8 @@ fn run_once(
     mut csv_files: Option<&mut CsvFiles>,
 ) -> Result<(Plan, Measurement), CommandError> {
     let bar = progress_bar(plan.clients);
-    let measured = load::run(&plan, servers, csv_files.as_deref_mut(), &mut |done, all| {
-        bar.set_length(all);
+    let measured = load::run(&plan, servers, csv_files.as_deref_mut(), &mut |done, total| {
+        bar.set_length(total);
         bar.set_position(done);
     });
     bar.finish_and_clear();
@@ -168,7 +168,7 @@ fn progress_bar(clients: u32) -> ProgressBar {
 }
 
 /// Fails if a run had no successful request, because such a run has measured nothing.
-fn verdict(runs: &[(Plan, Measurement)]) -> Result<Exit, CommandError> {
+fn ensure_measured(runs: &[(Plan, Measurement)]) -> Result<Exit, CommandError> {
     match runs.iter().find(|(_, measured)| measured.done() == 0) {
         Some((plan, _)) => {
             Err(CommandError::new(Exit::Error, format!("no request succeeded with {} clients", plan.clients)))

@@ -23,7 +23,7 @@ use std::path::Path;
 /// zeros.
 const SLOTS: u64 = 1024;
 /// The number of puts that are sent before the measurement begins.
-const WARM_UP: u64 = 100;
+const WARM_UP_PUTS: u64 = 100;
 
 /// `ios bench disk`: measures synced writes in each chosen mode. The modes are interleaved, so that other load on the
 /// disk affects all of them alike.
@@ -57,14 +57,14 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     let mut clock = Clock::default();
     let mut puts = histogram();
     let value = vec![b'x'; bench.measure.size as usize];
-    for round in 0..bench.measure.count + WARM_UP {
+    for round in 0..bench.measure.count + WARM_UP_PUTS {
         let key = format!("bench/{}", round % SLOTS);
         let request = encode(&[Operation::put(key.as_bytes(), &value)]);
         let request = request.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         let started = clock.now();
         connection.ask(Access::Write, request)?;
         let took = clock.now().since(started);
-        if round >= WARM_UP {
+        if round >= WARM_UP_PUTS {
             puts.saturating_record(took.0);
             probe.write_once()?;
         }
@@ -104,7 +104,7 @@ impl DiskProbe {
         Ok(probe)
     }
 
-    /// The mode that was really used: the system may have refused the chosen one.
+    /// The mode that was actually used: the system may have refused the chosen one.
     fn name(&self) -> &'static str {
         match self.files.persistence() {
             Persistence::Dsync if self.wanted == Persistence::Direct => "write+fdatasync (O_DIRECT refused)",
@@ -116,9 +116,9 @@ impl DiskProbe {
     }
 
     fn write_once(&mut self) -> Result<(), CommandError> {
-        let at = self.written % SLOTS * self.bytes.len() as u64;
+        let offset = self.written % SLOTS * self.bytes.len() as u64;
         self.written += 1;
-        let write = DiskAction::Write { file: self.file, writes: vec![(at, self.bytes.clone())] };
+        let write = DiskAction::Write { file: self.file, writes: vec![(offset, self.bytes.clone())] };
         let started = self.clock.now();
         self.perform(&write)?;
         self.times.saturating_record(self.clock.now().since(started).0);

@@ -80,7 +80,7 @@ pub fn run(
             "meanwhile there were {watches} watches and {leases} leases; events that did not arrive: {missing}"
         ));
     }
-    add_line(format!("processor time per request: {}", processor(servers, measured)));
+    add_line(format!("processor time per request: {}", describe_cpu_time(servers, measured)));
     data(text.as_bytes())
 }
 
@@ -102,7 +102,7 @@ fn sweep_row(measured: &Measurement) -> Vec<String> {
     let (client, servers) = measured.processor_us();
     let mut row = vec![measured.clients.to_string()];
     row.extend([measured.per_second(), measured.kbps()].map(|number| format!("{number:.0}")));
-    row.extend(QUANTILES.map(|(_, at)| (all.value_at_quantile(at) / 1000).to_string()));
+    row.extend(QUANTILES.map(|(_, quantile)| (all.value_at_quantile(quantile) / 1000).to_string()));
     row.extend([measured.not_done.count, measured.unknown.count].map(|count| count.to_string()));
     row.push(servers.map_or_else(|| "not known".to_owned(), |us| format!("{us:.1}")));
     row.push(format!("{client:.1}"));
@@ -110,12 +110,12 @@ fn sweep_row(measured: &Measurement) -> Vec<String> {
 }
 
 /// The processor time per request. The servers' time is known only if they run on this machine.
-fn processor(servers: &Servers, measured: &Measurement) -> String {
-    let (client, by_servers) = measured.processor_us();
+fn describe_cpu_time(servers: &Servers, measured: &Measurement) -> String {
+    let (client, servers_us) = measured.processor_us();
     let Servers { found, members, .. } = servers;
-    let known = |us| format!("{us:.1} us ({found} of {members} members are on this machine)");
-    let by_servers = by_servers.map_or("not known".to_owned(), known);
-    format!("servers {by_servers}, load generator {client:.1} us")
+    let describe = |us| format!("{us:.1} us ({found} of {members} members are on this machine)");
+    let servers_text = servers_us.map_or("not known".to_owned(), describe);
+    format!("servers {servers_text}, load generator {client:.1} us")
 }
 
 /// A table of percentiles in microseconds, one row per histogram.
@@ -126,7 +126,7 @@ pub fn times_table(rows: &[(&str, &Histogram<u64>)]) -> String {
         .iter()
         .map(|(name, times)| {
             let mut row = vec![(*name).to_owned(), times.len().to_string()];
-            row.extend(QUANTILES.map(|(_, at)| (times.value_at_quantile(at) / 1000).to_string()));
+            row.extend(QUANTILES.map(|(_, quantile)| (times.value_at_quantile(quantile) / 1000).to_string()));
             row
         })
         .collect();
@@ -136,8 +136,8 @@ pub fn times_table(rows: &[(&str, &Histogram<u64>)]) -> String {
 /// The percentiles of one histogram in nanoseconds.
 pub fn times_json(name: &str, times: &Histogram<u64>) -> Value {
     let mut row = json!({"name": name, "count": times.len(), "mean_ns": times.mean() as u64});
-    for (quantile, at) in QUANTILES {
-        row[format!("{quantile}_ns")] = times.value_at_quantile(at).into();
+    for (label, quantile) in QUANTILES {
+        row[format!("{label}_ns")] = times.value_at_quantile(quantile).into();
     }
     row
 }

@@ -28,7 +28,7 @@ impl Schedule {
         match self {
             Schedule::Closed { free, .. } => free.front().copied(),
             Schedule::Open { free: 0, .. } => None,
-            Schedule::Open { begin, rate, next, .. } => Some(due(*begin, *rate, *next)),
+            Schedule::Open { begin, rate, next, .. } => Some(due_time(*begin, *rate, *next)),
         }
     }
 
@@ -50,7 +50,7 @@ impl Schedule {
     pub fn behind(&self, until: Time) -> u64 {
         match self {
             Schedule::Closed { .. } => 0,
-            Schedule::Open { begin, rate, next, .. } => due_before(*begin, *rate, until).saturating_sub(*next),
+            Schedule::Open { begin, rate, next, .. } => count_due_before(*begin, *rate, until).saturating_sub(*next),
         }
     }
 
@@ -58,17 +58,17 @@ impl Schedule {
     /// measurement.
     pub fn skip_before(&mut self, since: Time) {
         if let Schedule::Open { begin, rate, next, .. } = self {
-            *next = due_before(*begin, *rate, since).max(*next);
+            *next = count_due_before(*begin, *rate, since).max(*next);
         }
     }
 }
 
 /// The number of requests due before `until`.
-fn due_before(begin: Time, rate: u64, until: Time) -> u64 {
+fn count_due_before(begin: Time, rate: u64, until: Time) -> u64 {
     (u128::from(until.since(begin).0) * u128::from(rate)).div_ceil(1_000_000_000) as u64
 }
 
-fn due(begin: Time, rate: u64, number: u64) -> Time {
+fn due_time(begin: Time, rate: u64, number: u64) -> Time {
     begin + Span((u128::from(number) * 1_000_000_000 / u128::from(rate)) as u64)
 }
 
@@ -83,7 +83,7 @@ mod tests {
         schedule.begin();
         assert_eq!(schedule.next_due(), Some(Time(2000)));
         schedule.begin();
-        assert_eq!(schedule.next_due(), None, "both are busy");
+        assert_eq!(schedule.next_due(), None, "both clients are busy");
         assert_eq!(schedule.behind(Time(12_000)), 9);
         schedule.end(Time(12_000));
         assert_eq!(schedule.next_due(), Some(Time(3000)), "a late request keeps the time at which it was due");

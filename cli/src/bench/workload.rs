@@ -88,7 +88,7 @@ impl Workload {
         Self::parse(&path.display().to_string(), &text).map_err(CommandError::from)
     }
 
-    /// Parses a workload file. `file` is its name in errors.
+    /// Parses a workload file. `file` is the name to use in error messages.
     fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         const KNOWN: SectionKeys =
             SectionKeys::once("config", &["reads", "interval", "keys", "keySize", "valueSize", "requests"]);
@@ -118,7 +118,7 @@ const PREFIX: &[u8] = b"bench/";
 /// The number of distinct values. Each value is a slice of the same random bytes, starting at a different offset.
 const VALUE_OFFSETS: usize = 4096;
 
-/// Generates random requests of a workload, the same ones in every run.
+/// Generates a workload's pseudo-random requests. The sequence is the same in every run.
 pub struct RequestGenerator {
     reads: u64,
     keys: u64,
@@ -134,8 +134,8 @@ impl RequestGenerator {
     pub fn new(workload: &Workload) -> Self {
         let digits = workload.digits();
         let mut key = vec![b'0'; workload.key_size];
-        let prefix = PREFIX.len().min(workload.key_size - digits);
-        key[..prefix].copy_from_slice(&PREFIX[..prefix]);
+        let prefix_length = PREFIX.len().min(workload.key_size - digits);
+        key[..prefix_length].copy_from_slice(&PREFIX[..prefix_length]);
         let mut requests = Self {
             reads: u64::from(workload.reads),
             keys: workload.keys,
@@ -160,9 +160,9 @@ impl RequestGenerator {
 
     /// Encodes a put of key number `number` with a random value.
     pub fn put(&mut self, number: u64) -> Bytes {
-        let from = self.random_below(VALUE_OFFSETS as u64) as usize;
+        let offset = self.random_below(VALUE_OFFSETS as u64) as usize;
         self.set_key(number);
-        let value = &self.bytes[from..from + self.value_size];
+        let value = &self.bytes[offset..offset + self.value_size];
         encode(&[Operation::put(&self.key, value)]).expect("one operation within the limits")
     }
 

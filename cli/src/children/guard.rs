@@ -33,11 +33,11 @@ use std::{
 
 /// How long the guard may take to notice that the machine was suspended.
 const SUSPEND_CHECK_INTERVAL: Span = Span::millis(100);
-/// How long to wait for processes that outlive the command to exit on their own, capped by the grace period. A filter
+/// Processes that outlive the command get this long to exit on their own, capped by the grace period. A filter
 /// such as the one in `exec > >(tee log)` sees the end of its input only when the command has ended.
 const LINGER_MAX: Span = Span::secs(2);
 /// Only Linux has subreapers. On other systems, the guard's process group stands in for its descendants.
-const SEES_DESCENDANTS: bool = cfg!(target_os = "linux");
+const HAS_SUBREAPER: bool = cfg!(target_os = "linux");
 
 struct Guard {
     socket: UnixStream,
@@ -94,7 +94,7 @@ pub fn run(command: &[OsString]) -> Result<Exit, CommandError> {
         &guard.socket,
         &CommandEvent::Ended(CommandExit { code, was_interrupted: guard.was_interrupted }),
     );
-    if !SEES_DESCENDANTS && !policy.allows_daemons {
+    if !HAS_SUBREAPER && !policy.allows_daemons {
         let _ = kill_process_group(getpid(), Signal::KILL);
     }
     Ok(Exit::Ok)
@@ -113,7 +113,7 @@ fn connect() -> Option<(UnixStream, OwnedFd)> {
 }
 
 impl Guard {
-    /// Returns when the command has exited, along with all descendants that the policy does not allow to stay. A `None`
+    /// Returns when the command has exited, and so have its descendants unless the policy allows daemons. A `None`
     /// event only wakes the guard.
     fn supervise(&mut self, events: &Receiver<Option<Request>>) {
         let mut linger_until = None;
@@ -127,9 +127,9 @@ impl Guard {
                 && self.stop_at.is_none()
                 && *linger_until.get_or_insert(now + self.policy.grace.min(LINGER_MAX)) <= now
             {
-                let left = tree::describe(&tree::descendants(&[]));
+                let leftovers = tree::describe(&tree::descendants(&[]));
                 self.stop(self.policy.grace);
-                self.notice(format!("the command has ended; ending what it has left running: {left}"));
+                self.notice(format!("the command has ended; ending what it has left running: {leftovers}"));
             }
             if self.deadline.terminate_at <= now {
                 self.deadline.terminate_at = Time::NEVER;
@@ -185,8 +185,8 @@ impl Guard {
     }
 
     fn stop(&mut self, grace: Span) {
-        let at = self.clock.now() + grace;
-        self.stop_at = Some(self.stop_at.map_or(at, |earlier| earlier.min(at)));
+        let kill_at = self.clock.now() + grace;
+        self.stop_at = Some(self.stop_at.map_or(kill_at, |previous| previous.min(kill_at)));
         self.interrupt();
     }
 
@@ -224,7 +224,7 @@ fn signal_all(signals: &[Signal]) {
     for Process { pid, .. } in tree::descendants(&[]) {
         signals.iter().for_each(|signal| _ = kill_process(pid, *signal));
     }
-    if !SEES_DESCENDANTS {
+    if !HAS_SUBREAPER {
         signals.iter().for_each(|signal| _ = kill_process_group(getpid(), *signal));
     }
 }

@@ -3,9 +3,9 @@
 //! ```text
 //! ios lock  <--- socket --->  ios guard  --- starts --->  the command  --->  its descendants
 //! ```
-//! The guard ends the command with all its descendants at the deadline, and when the socket closes because its parent
-//! has ended. The parent resumes a suspended guard, and kills the processes that a killed guard leaves. If both are
-//! killed at once, the kernel kills the command, but not its descendants.
+//! The guard terminates the command and all its descendants at the deadline, or when the guard's parent exits and the
+//! socket closes. The parent resumes the guard if it is suspended, and kills the remaining processes if the guard is
+//! killed. If parent and guard are killed at once, the kernel kills the command, but not its descendants.
 //!
 //! The guard runs in its own session, without a terminal, so a command that asks for a password on `/dev/tty` gets an
 //! error. In the parent's session, the command and the guard would be a background job, and the system would suspend
@@ -47,7 +47,7 @@ use std::{
 };
 use tree::Process;
 
-/// The maximum grace period between SIGTERM and SIGKILL, unless a deadline sets both.
+/// The maximum grace period between SIGTERM and SIGKILL, unless a deadline sets the times of both signals.
 pub const GRACE_MAX: Span = Span::secs(10);
 
 /// The hidden subcommands that `ios` uses to start copies of itself.
@@ -141,7 +141,7 @@ impl Launcher {
         if !policy.allows_daemons {
             tree::adopt_orphans()?;
         }
-        // While SIGCHLD is ignored, the kernel discards exit codes.
+        // A handler ensures that SIGCHLD is not ignored, which would make the kernel discard exit codes.
         signal_hook::flag::register(SIGCHLD, Arc::default())
             .map_err(|error| CommandError::system("handle signals", error))?;
         Ok(Self {

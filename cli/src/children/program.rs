@@ -33,8 +33,8 @@ pub fn own_path() -> Result<PathBuf, CommandError> {
 /// Builds a command that runs `program`. The program receives `signal` when the thread that started it ends, even if
 /// that thread is killed by SIGKILL.
 ///
-/// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So `ios tie`
-/// requests it.
+/// The parent-death signal has to be requested between `fork` and `exec`, where only unsafe code can run. So the
+/// program is started through `ios tie`, which requests the signal.
 pub fn tied_to_parent(program: &OsStr, signal: Signal) -> Result<Command, CommandError> {
     let mut command = Command::new(own_path()?);
     command.arg("tie").args([process::id().to_string(), signal.as_raw().to_string()]).arg("--").arg(program);
@@ -53,7 +53,7 @@ pub fn exec(parent: u32, signal: i32, command: &[OsString]) -> CommandError {
     cannot_run(command[0].display(), &Command::new(&command[0]).args(&command[1..]).exec())
 }
 
-/// Fails if a program cannot be run. Without this check, a client that waits for a lock would notice only at failover.
+/// Fails if a program cannot be run. Otherwise a client that waits for a lock would find out only at failover.
 pub fn check(program: &OsStr) -> Result<(), CommandError> {
     let candidates: Vec<PathBuf> = match program.as_bytes().contains(&b'/') {
         true => vec![program.into()],

@@ -8,14 +8,14 @@ use iosdb_net::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{collections::BTreeMap, fs, thread, time::Duration};
 
-/// A process that is still there this long after SIGKILL is reported.
+/// A process that still exists this long after SIGKILL is reported.
 const KILL_TIMEOUT: Span = Span::secs(2);
 /// The pause between two rounds of SIGKILL.
 const KILL_INTERVAL: Duration = Duration::from_millis(2);
 /// The pause between rounds after [`KILL_TIMEOUT`].
 const SURVIVOR_INTERVAL: Duration = Duration::from_millis(200);
-/// A message names at most this many processes.
-const NAMED_MAX: usize = 5;
+/// A message lists at most this many processes.
+const LISTED_MAX: usize = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Process {
@@ -25,7 +25,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Parses `/proc/PID/stat`. The name may contain any byte, parentheses too.
+    /// Parses `/proc/PID/stat`. The name may contain any byte, including parentheses.
     fn parse(stat: &[u8]) -> Option<Self> {
         let stat = String::from_utf8_lossy(stat);
         let (pid, rest) = stat.split_once(" (")?;
@@ -35,10 +35,10 @@ impl Process {
     }
 }
 
-/// Fails if descendants cannot be found. A `/proc` from another PID namespace would name the wrong processes.
+/// Fails if descendants cannot be found. A `/proc` from another PID namespace would list the wrong processes.
 pub fn check() -> Result<(), CommandError> {
-    let is_own = fs::read_link("/proc/self").is_ok_and(|own| own.as_os_str() == &*std::process::id().to_string());
-    if cfg!(target_os = "linux") && !is_own {
+    let shows_self = fs::read_link("/proc/self").is_ok_and(|pid| pid.as_os_str() == &*std::process::id().to_string());
+    if cfg!(target_os = "linux") && !shows_self {
         let why = "/proc does not show this process; mount it with: mount -t proc proc /proc";
         return Err(CommandError::system("supervise a command", why));
     }
@@ -76,14 +76,14 @@ pub fn descendants(spared: &[Process]) -> Vec<Process> {
 /// kernel.
 pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, report: impl FnOnce(String)) {
     let mut clock = Clock::default();
-    let (timeout, mut report) = (clock.now() + KILL_TIMEOUT, Some(report));
+    let (report_at, mut report) = (clock.now() + KILL_TIMEOUT, Some(report));
     loop {
         let processes = descendants(spared);
         processes.iter().for_each(|process| _ = kill_process(process.pid, Signal::KILL));
         if reap(&processes) {
             return;
         }
-        if let Some(report) = report.take_if(|_| timeout <= clock.now()) {
+        if let Some(report) = report.take_if(|_| report_at <= clock.now()) {
             report(describe(&processes));
         }
         #[expect(clippy::disallowed_methods, reason = "only a child announces its end, other descendants do not")]
@@ -91,14 +91,14 @@ pub fn kill_all(spared: &[Process], mut reap: impl FnMut(&[Process]) -> bool, re
     }
 }
 
-/// Names processes for a message, such as `sleep (pid 17), ssh (pid 18)`.
+/// Lists processes for a message, such as `sleep (pid 17), ssh (pid 18)`.
 pub fn describe(processes: &[Process]) -> String {
     let name = |process: &Process| format!("{} (pid {})", process.name.escape_debug(), process.pid.as_raw_pid());
-    let names = processes.iter().take(NAMED_MAX).map(name).collect::<Vec<_>>().join(", ");
+    let names = processes.iter().take(LISTED_MAX).map(name).collect::<Vec<_>>().join(", ");
     match processes.len() {
         0 => "a process that /proc does not show".to_owned(),
-        1..=NAMED_MAX => names,
-        count => format!("{names} and {} more", count - NAMED_MAX),
+        1..=LISTED_MAX => names,
+        count => format!("{names} and {} more", count - LISTED_MAX),
     }
 }
 

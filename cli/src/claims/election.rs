@@ -1,4 +1,4 @@
-//! The answer of `ios leader`, in each format.
+//! Prints the result of `ios leader` in each output format.
 
 use crate::{
     exit::{CommandError, Exit},

@@ -24,7 +24,7 @@ const EXIT_LOCK_LOST: i32 = 10;
 /// The grace period between SIGTERM and SIGKILL if the lock was revoked. It is short, because the next holder may
 /// already be running.
 const REVOKED_GRACE: Span = Span::millis(250);
-/// Killing takes time, so SIGKILL is sent TTL / 20 before the lease can expire, but at most this much before.
+/// Killing takes time, so SIGKILL precedes the lease's expiry by TTL / 20, capped at this value.
 const KILL_MARGIN_MAX: Span = Span::secs(1);
 
 struct Holder<'a> {
@@ -36,7 +36,7 @@ struct Holder<'a> {
     events: Receiver<ClaimEvent>,
     clock: Clock,
     started: Time,
-    /// The latest report that confirmed that the claim is held.
+    /// The latest report that says the claim is held.
     holding: Option<Holding>,
     /// The key directly ahead of this claim's key in the queue.
     predecessor: Option<Vec<u8>>,
@@ -44,7 +44,8 @@ struct Holder<'a> {
     last_error: Option<String>,
 }
 
-/// Runs the command under the claim, and returns the exit code. The caller releases the claim by closing the client.
+/// Runs the command while holding the claim, and returns the exit code. The caller releases the claim by closing the
+/// client.
 pub fn run(
     global: &Global,
     store: &Store,
@@ -115,7 +116,7 @@ impl Holder<'_> {
         loop {
             let now = self.clock.now();
             let ready = self.holding.clone().filter(|holding| now < self.deadline(holding).terminate_at);
-            let limit = match (&ready, &self.predecessor) {
+            let wait_deadline = match (&ready, &self.predecessor) {
                 // The claim is held, but events that have already arrived are handled first.
                 (Some(_), _) => now,
                 (None, Some(_)) => self.started + wait,
@@ -123,32 +124,32 @@ impl Holder<'_> {
                 // timeout, even if `--wait` is shorter.
                 (None, None) => self.started + wait.max(self.timeout),
             };
-            match self.events.recv_timeout(until(now, limit.min(check_at))) {
-                Ok(ClaimEvent::Report(report)) => self.report_while_waiting(report, wait)?,
+            match self.events.recv_timeout(until(now, wait_deadline.min(check_at))) {
+                Ok(ClaimEvent::Report(report)) => self.handle_report_while_waiting(report, wait)?,
                 Ok(ClaimEvent::Signal(signal)) if signals::is_stop(signal) => return Ok(Err(signal)),
                 Ok(ClaimEvent::Signal(SIGWINCH) | ClaimEvent::Command(_)) => {}
                 Ok(ClaimEvent::Signal(signal)) => {
                     notice(format_args!("{} ignored: no command runs", signals::name(signal)))
                 }
                 Ok(ClaimEvent::Replaced(_)) => unreachable!("there is no registration"),
-                Err(_) if check_at < limit => {
+                Err(_) if check_at < wait_deadline => {
                     check_cluster(self.store)?;
                     check_at = self.clock.now() + CLUSTER_CHECK_INTERVAL;
                 }
-                Err(_) => return ready.map(Ok).ok_or_else(|| self.not_obtained()),
+                Err(_) => return ready.map(Ok).ok_or_else(|| self.not_obtained_error()),
             }
         }
     }
 
-    fn report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
+    fn handle_report_while_waiting(&mut self, report: Report, wait: Span) -> Result<(), CommandError> {
         match report {
-            Report::Waiting { behind } => {
+            Report::Waiting { behind: predecessor } => {
                 // With `--try` or `--conflict-exit-code` nothing is printed: cron would mail the line although nothing
                 // is wrong.
                 if wait > Span::ZERO && self.arguments.conflict_exit_code.is_none() {
-                    notice(format_args!("waiting: {} is ahead", behind.escape_ascii()));
+                    notice(format_args!("waiting: {} is ahead", predecessor.escape_ascii()));
                 }
-                self.predecessor = Some(behind.to_vec());
+                self.predecessor = Some(predecessor.to_vec());
             }
             Report::Held(holding) | Report::Unconfirmed(holding) => {
                 (self.holding, self.predecessor) = (Some(holding), None)
@@ -175,18 +176,18 @@ impl Holder<'_> {
 
     /// The error for a wait that has timed out. The cluster may have failed since it reported the predecessor, so the
     /// predecessor's key is read again.
-    fn not_obtained(&self) -> CommandError {
-        let Some(behind) = &self.predecessor else {
+    fn not_obtained_error(&self) -> CommandError {
+        let Some(predecessor) = &self.predecessor else {
             let why = self.last_error.as_deref().unwrap_or("no member answered in time");
             return CommandError::new(Exit::Unreachable, format!("not obtained: {why}"));
         };
-        match self.store.get(behind) {
+        match self.store.get(predecessor) {
             Ok(value) => {
                 let value = value.map(|value| value.bytes).filter(|value| !value.is_empty());
                 let holder = value.map(|value| format!(": {}", printable(&value))).unwrap_or_default();
                 CommandError::new(
                     Exit::NotObtained,
-                    format!("not obtained: {} is ahead{holder}", behind.escape_ascii()),
+                    format!("not obtained: {} is ahead{holder}", predecessor.escape_ascii()),
                 )
             }
             Err(error) => CommandError::new(Exit::Unreachable, format!("not obtained: {error}")),

@@ -12,9 +12,9 @@ use crate::{
 use iosdb_client::{LeaseId, Store};
 use iosdb_core::Span;
 
-/// The key prefix for records of successful runs. Under `NAME/` they would block the lock.
+/// The key prefix for records of successful runs. Under `NAME/`, a record would count as a lock holder.
 const PREFIX: &[u8] = b".ios/once-per/";
-/// A period ends early by a tenth of its length, but by no more than this.
+/// A period ends early by 10% of its length, capped at this value.
 const TOLERANCE_MAX: Span = Span::secs(600);
 
 /// A period in which the command has not succeeded yet.
@@ -27,7 +27,7 @@ impl Period {
     /// Fails with [`Exit::False`] if the command has already succeeded within the period.
     pub fn begin(store: &Store, name: &[u8], length: Span) -> Result<Self, CommandError> {
         let key = [PREFIX, name].concat();
-        // The record's age is checked, because it may come from a run with a longer period.
+        // The record's age is checked, because a run with a longer `--once-per` may have written the record.
         if let Some(record) = store.get(&key)?
             && (record.lease == LeaseId::NONE || age(store, record.lease)?.is_some_and(|age| age < ttl(length)))
         {
@@ -62,7 +62,7 @@ impl Period {
     }
 }
 
-/// The time since a lease was granted, or `None` if it has ended.
+/// The time since a lease was granted, or `None` if the lease no longer exists.
 fn age(store: &Store, lease: LeaseId) -> Result<Option<Span>, CommandError> {
     Ok(store.lease(lease)?.map(|lease| lease.ttl.saturating_sub(lease.remaining).into()))
 }

@@ -45,14 +45,14 @@ pub fn run(global: &Global, store: &Store, arguments: &Register) -> Result<i32, 
     let mut registration = Registration { key, value, ttl: arguments.ttl, lease: None, is_written: false };
     let result = registration.renew(store).and_then(|_| {
         thread::scope(|scope| {
-            let (_running, ended) = channel();
+            let (_stop_on_drop, stop) = channel();
             let registration = &mut registration;
-            let replaced = sender.clone();
+            let error_sender = sender.clone();
             scope.spawn(move || {
-                if let Err(error) = registration.keep_alive(store, &ended) {
+                if let Err(error) = registration.keep_alive(store, &stop) {
                     // The lease belonged to the replaced cluster, so there is nothing to revoke.
                     registration.lease = None;
-                    drop(replaced.send(ClaimEvent::Replaced(error)));
+                    drop(error_sender.send(ClaimEvent::Replaced(error)));
                 }
             });
             supervise(&launcher, sender, &events)
@@ -77,7 +77,7 @@ fn supervise(
         }
     }
     let command = launcher.start(&[], Deadline::NEVER, move |event| drop(sender.send(ClaimEvent::Command(event))))?;
-    let mut replaced = None;
+    let mut replaced_error = None;
     loop {
         match events.recv().expect("the signal handler has a sender") {
             ClaimEvent::Signal(signal) => command.signal(signal),
@@ -87,12 +87,12 @@ fn supervise(
                 return Err(CommandError::new(Exit::StillRunning, why));
             }
             ClaimEvent::Command(CommandEvent::Ended(command_exit)) => {
-                return replaced.map_or(Ok(command_exit.code), Err);
+                return replaced_error.map_or(Ok(command_exit.code), Err);
             }
             ClaimEvent::Replaced(error) => {
                 notice("another cluster has replaced that of the registration; stopping the command");
                 command.stop(GRACE_MAX);
-                replaced = Some(error);
+                replaced_error = Some(error);
             }
             ClaimEvent::Report(_) => unreachable!("there is no claim"),
         }
@@ -100,17 +100,17 @@ fn supervise(
 }
 
 impl Registration<'_> {
-    /// Renews the registration three times per TTL, until the sender of `ended` is dropped. Fails if the cluster was
+    /// Renews the registration three times per TTL, until the sender of `stop` is dropped. Fails if the cluster was
     /// replaced.
-    fn keep_alive(&mut self, store: &Store, ended: &Receiver<()>) -> Result<(), CommandError> {
+    fn keep_alive(&mut self, store: &Store, stop: &Receiver<()>) -> Result<(), CommandError> {
         let (mut clock, interval) = (Clock::default(), Span(self.ttl.0 / 3));
-        let (mut next, mut last_error) = (clock.now() + interval, None);
-        while ended.recv_timeout(until(clock.now(), next)) == Err(RecvTimeoutError::Timeout) {
+        let (mut renew_at, mut last_error) = (clock.now() + interval, None);
+        while stop.recv_timeout(until(clock.now(), renew_at)) == Err(RecvTimeoutError::Timeout) {
             let started = clock.now();
-            next = started + interval;
+            renew_at = started + interval;
             match self.renew(store) {
                 // The command has ended meanwhile.
-                _ if ended.try_recv() == Err(TryRecvError::Disconnected) => break,
+                _ if stop.try_recv() == Err(TryRecvError::Disconnected) => break,
                 Ok(has_written) => {
                     if last_error.take().is_some() || has_written {
                         notice(format_args!("{} is registered again", self.key.escape_ascii()));
@@ -118,7 +118,7 @@ impl Registration<'_> {
                 }
                 Err(error) => {
                     check_cluster(store)?;
-                    next = next.min(started + RETRY_DELAY);
+                    renew_at = renew_at.min(started + RETRY_DELAY);
                     if last_error.replace(error.exit) != Some(error.exit) {
                         notice(format_args!("ios: {error}. The command runs on; trying again"));
                     }
@@ -128,7 +128,7 @@ impl Registration<'_> {
         Ok(())
     }
 
-    /// Refreshes or replaces the lease, and writes the key if needed. Returns whether it has written it.
+    /// Refreshes or replaces the lease, and writes the key if needed. Returns whether the key was written.
     fn renew(&mut self, store: &Store) -> Result<bool, CommandError> {
         let lease = match self.lease {
             Some(lease) if store.refresh(lease)? => lease,
@@ -144,8 +144,8 @@ impl Registration<'_> {
         if self.is_written
             && let Some(entry) = store.get(self.key)?
         {
-            let taken = || CommandError::new(Exit::False, format!("another client has overwritten {key}"));
-            return if entry.lease == lease { Ok(false) } else { Err(taken()) };
+            let overwritten = || CommandError::new(Exit::False, format!("another client has overwritten {key}"));
+            return if entry.lease == lease { Ok(false) } else { Err(overwritten()) };
         }
         let write = Transaction::new()
             .when(Compare::present(self.key))

@@ -30,7 +30,7 @@ pub fn check_cluster(store: &Store) -> Result<(), CommandError> {
     }
 }
 
-/// Creates a lease for a later write. If this fails, the error says that the write was not done.
+/// Grants a lease in preparation for a write. A failure is reported as "the write was not done".
 pub fn grant(store: &Store, ttl: Span) -> Result<LeaseId, CommandError> {
     store.grant(ttl.into()).map_err(|error| CommandError::from(error).into_preparation_error())
 }

@@ -59,7 +59,7 @@ pub struct Example {
     #[arg(long, value_enum, default_value_t = Preset::Simple)]
     pub preset: Preset,
     /// Host name or IP address of each member, or one for all of them
-    #[arg(long = "host", alias = "hosts", value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
+    #[arg(long = "host", alias = "hosts", value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host)]
     #[arg(default_value = "127.0.0.1")]
     pub hosts: Vec<String>,
 }
@@ -68,7 +68,7 @@ pub struct Example {
 const NODES_MAX: usize = 10;
 
 /// Parses a host, and formats it for use in `host:port`: an IPv6 address gets brackets.
-fn host(text: &str) -> Result<String, String> {
+fn parse_host(text: &str) -> Result<String, String> {
     let text = text.trim();
     let is_name = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
     match text.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
@@ -203,10 +203,10 @@ fn warnings(file: &ClusterFile) -> Vec<String> {
         let ip = address.parse().map(|address: SocketAddr| address.ip());
         !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
     };
-    let plain = file.members.iter().flat_map(|member| {
+    let unencrypted = file.members.iter().flat_map(|member| {
         member.listen_addresses().filter(|address| file.tls.is_none() || member.etcd_listen_address() != Some(*address))
     });
-    let exposed: Vec<&str> = plain.filter(is_exposed).map(String::as_str).collect();
+    let exposed: Vec<&str> = unencrypted.filter(is_exposed).map(String::as_str).collect();
     if !exposed.is_empty() {
         let all = exposed.join(", ");
         warnings.push(format!("{all}: reachable from other machines, without TLS and without passwords"));
@@ -252,8 +252,8 @@ impl Example {
              participant = \"{participant}\"\n"
         );
         for (id, host) in hosts.iter().enumerate() {
-            let before = hosts[..id].iter().filter(|other| *other == host).count() as u16;
-            let (peer, client) = (PEER_PORT + before, CLIENT_PORT + before);
+            let port_offset = hosts[..id].iter().filter(|other| *other == host).count() as u16;
+            let (peer, client) = (PEER_PORT + port_offset, CLIENT_PORT + port_offset);
             text += &format!("\n[[member]]\nid = {id}\npeer = \"{host}:{peer}\"\nclient = \"{host}:{client}\"\n");
         }
         Ok(text)
@@ -313,19 +313,19 @@ mod tests {
 
     #[test]
     fn invalid_variables_are_reported_by_name() {
-        let refused = |name: &str, value: &str| {
+        let error_for = |name: &str, value: &str| {
             let variables = [(name.to_owned(), value.to_owned())];
             ClusterFile::parse_with("x.toml", &super::super::single_member_file(), &variables).unwrap_err().to_string()
         };
         assert_eq!(
-            refused("IOS_NODE_MAX_BACH", "7"),
+            error_for("IOS_NODE_MAX_BACH", "7"),
             "IOS_NODE_MAX_BACH: unknown variable; did you mean IOS_NODE_MAX_BATCH?"
         );
         for name in ["IOS_NOD_MAX_BATCH", "IOS_MAX_BATCH"] {
-            assert_eq!(refused(name, "7"), format!("{name}: unknown variable; did you mean IOS_NODE_MAX_BATCH?"));
+            assert_eq!(error_for(name, "7"), format!("{name}: unknown variable; did you mean IOS_NODE_MAX_BATCH?"));
         }
         assert_eq!(
-            refused("IOS_TIMING_HEARTBEAT", "soon"),
+            error_for("IOS_TIMING_HEARTBEAT", "soon"),
             "IOS_TIMING_HEARTBEAT: heartbeat in [timing] must be a duration in quotes, such as \"50ms\": \
              \"soon\": a duration is a number and a unit, such as 500ms, 90s, 5m, 1h30m or 1d"
         );
@@ -349,13 +349,16 @@ mod tests {
 
     #[test]
     fn unsafe_settings_and_exposed_addresses_cause_warnings() {
-        let warned = |text: &str| {
+        let warning_count = |text: &str| {
             let member = "[[member]]\nid = 0\npeer = \"127.0.0.1:1\"\nclient = \"CLIENT:2\"\n";
             let client = if text.contains("wide") { "10.0.0.1" } else { "127.0.0.1" };
             let text = format!("{}\n{}", text.replace("wide", ""), member.replace("CLIENT", client));
             warnings(&ClusterFile::parse("ios.toml", &text).unwrap()).len()
         };
-        assert_eq!((warned(""), warned("wide")), (0, 1));
-        assert_eq!((warned("[unsafe]\nforget = true"), warned("[unsafe]\npersistence = \"none\"")), (1, 1));
+        assert_eq!((warning_count(""), warning_count("wide")), (0, 1));
+        assert_eq!(
+            (warning_count("[unsafe]\nforget = true"), warning_count("[unsafe]\npersistence = \"none\"")),
+            (1, 1)
+        );
     }
 }

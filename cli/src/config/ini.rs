@@ -3,11 +3,11 @@
 //! ```ini
 //! [section]             ; names of sections and keys are case-insensitive
 //! key = value           # comments begin with ; or #
-//! key = "a; b \" c"     ; quoted values may contain both, and the escapes \" \\ \n \t
+//! key = "a; b \" c"     ; quoted values may contain ; and #, and the escapes \" \\ \n \t
 //! key                   ; the same as key = true
 //! ```
-//! Unknown names are errors that suggest the nearest known one. A key that is set twice is an error too, except in
-//! sections that are lists: the prototype silently used the last value.
+//! Unknown names are errors that suggest the nearest known one. A key that is set twice is an error too (the
+//! prototype silently used the last value), except in sections that are lists.
 
 use super::ConfigError;
 use iosdb_core::closest_name;
@@ -37,7 +37,7 @@ impl SectionKeys {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IniEntry<'f> {
     file: &'f str,
-    /// The line number, from 1.
+    /// The 1-based line number.
     pub line: usize,
     /// The section's name, spelled as in [`SectionKeys`].
     pub section: &'static str,
@@ -47,7 +47,7 @@ pub struct IniEntry<'f> {
     value: Option<String>,
 }
 
-/// Parses `text`. `file` is its name in errors; `known` lists the allowed sections and keys.
+/// Parses `text`. `file` is the file name that errors show; `known` lists the allowed sections and keys.
 pub fn read<'f>(file: &'f str, text: &str, known: &[SectionKeys]) -> Result<Vec<IniEntry<'f>>, ConfigError> {
     let mut entries: Vec<IniEntry<'f>> = Vec::new();
     let mut section: Option<&SectionKeys> = None;
@@ -57,7 +57,7 @@ pub fn read<'f>(file: &'f str, text: &str, known: &[SectionKeys]) -> Result<Vec<
         if text.starts_with('[') {
             section = Some(find_section(text, known).map_err(invalid)?);
         } else if !text.is_empty() && !text.starts_with([';', '#']) {
-            let (key, value) = split(text).map_err(invalid)?;
+            let (key, value) = split_key_value(text).map_err(invalid)?;
             let section =
                 section.ok_or_else(|| invalid(format!("\"{key}\" must come after [{}]", known[0].section)))?;
             let key = find_key(key, section).map_err(invalid)?;
@@ -108,45 +108,45 @@ fn hint<'k>(word: &str, known: impl Iterator<Item = &'k str> + Clone) -> String 
     }
 }
 
-/// Splits a line into the key and its value; `None` for a key without `=`.
-fn split(text: &str) -> Result<(&str, Option<String>), String> {
+/// Splits a line into key and value. The value is `None` for a key without `=`.
+fn split_key_value(text: &str) -> Result<(&str, Option<String>), String> {
     let end = text.find(['=', ';', '#']).unwrap_or(text.len());
     let key = text[..end].trim();
     if key.is_empty() || key.contains(char::is_whitespace) {
         return Err(format!("\"{text}\" is neither [section] nor key = value"));
     }
     match text[end..].strip_prefix('=') {
-        Some(rest) => value(rest).map(|value| (key, Some(value))),
+        Some(rest) => parse_value(rest).map(|value| (key, Some(value))),
         None => Ok((key, None)),
     }
 }
 
 /// The value after an equals sign, without quotes and comments.
-fn value(text: &str) -> Result<String, String> {
+fn parse_value(text: &str) -> Result<String, String> {
     let mut value = String::new();
     // The length of the value without trailing whitespace. Quoted whitespace is kept.
-    let mut kept = 0;
-    let mut quoted = false;
+    let mut trimmed_len = 0;
+    let mut in_quotes = false;
     let mut rest = text.trim_start().chars();
     while let Some(character) = rest.next() {
         match character {
-            '"' => quoted = !quoted,
-            ';' | '#' if !quoted => break,
-            '\\' => value.push(escaped(&mut rest)?),
+            '"' => in_quotes = !in_quotes,
+            ';' | '#' if !in_quotes => break,
+            '\\' => value.push(parse_escape(&mut rest)?),
             other => value.push(other),
         }
-        if quoted || !character.is_whitespace() {
-            kept = value.len();
+        if in_quotes || !character.is_whitespace() {
+            trimmed_len = value.len();
         }
     }
-    if quoted {
+    if in_quotes {
         return Err("unclosed quote".to_owned());
     }
-    value.truncate(kept);
+    value.truncate(trimmed_len);
     Ok(value)
 }
 
-fn escaped(rest: &mut Chars<'_>) -> Result<char, String> {
+fn parse_escape(rest: &mut Chars<'_>) -> Result<char, String> {
     match rest.next() {
         Some(character @ ('"' | '\\')) => Ok(character),
         Some('n') => Ok('\n'),
@@ -162,7 +162,7 @@ impl IniEntry<'_> {
         ConfigError { file: self.file.to_owned(), line: Some(self.line), message: message.into() }
     }
 
-    /// An error about its value. `expected` describes valid values.
+    /// An error about this entry's value. `expected` describes valid values.
     pub fn must_be(&self, expected: &str) -> ConfigError {
         let found = self.value.as_ref().map_or("absent".to_owned(), |value| format!("\"{value}\""));
         self.error(format!("{} in [{}] must be {expected}, not {found}", self.key, self.section))

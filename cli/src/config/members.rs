@@ -18,8 +18,8 @@ pub struct MemberConfig {
     pub listen: Listen,
 }
 
-/// The listen addresses of a member, each as `host:port`. Where one is `None`, the member listens on the address that
-/// others connect to.
+/// The listen addresses of a member, each as `host:port`. Where one is `None`, the member listens on the
+/// corresponding advertised address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Listen {
     pub peer: Option<String>,
@@ -37,7 +37,7 @@ impl Default for MemberConfig {
 }
 
 impl MemberConfig {
-    /// The addresses that others connect to.
+    /// The advertised addresses, which peers and clients connect to.
     fn addresses(&self) -> impl Iterator<Item = &String> {
         [&self.peer, &self.client].into_iter().chain(&self.http).chain(&self.etcd).chain(&self.metrics)
     }
@@ -74,7 +74,7 @@ impl MemberConfig {
     }
 }
 
-/// Checks that the addresses of a member are valid, and that none of `others` has the same id or one of the addresses.
+/// Checks that a member's addresses are valid, and that it shares neither its id nor an address with any of `others`.
 pub fn check_member(member: &MemberConfig, others: &[MemberConfig]) -> Result<(), String> {
     let MemberConfig { id, peer, client, http, etcd, metrics, .. } = member;
     for address in member.addresses() {
@@ -113,7 +113,7 @@ pub fn check_listen(member: &MemberConfig) -> Result<(), String> {
 /// those are left out.
 pub fn addresses(members: &[MemberConfig]) -> BTreeMap<NodeId, Addresses> {
     let advertised = |address: Option<&String>| address.filter(|address| !is_wildcard(address)).cloned();
-    let of = |MemberConfig { id, peer, client, etcd, .. }: &MemberConfig| {
+    let to_entry = |MemberConfig { id, peer, client, etcd, .. }: &MemberConfig| {
         (
             *id,
             Addresses {
@@ -123,5 +123,5 @@ pub fn addresses(members: &[MemberConfig]) -> BTreeMap<NodeId, Addresses> {
             },
         )
     };
-    members.iter().map(of).collect()
+    members.iter().map(to_entry).collect()
 }

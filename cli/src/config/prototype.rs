@@ -28,7 +28,7 @@ use crate::shell_commands;
 use iosdb_server::Persistence;
 use std::path::Path;
 
-/// Sections that identify a file of the prototype. `unsafe` is missing because `ios.toml` has it too.
+/// Sections that identify a file of the prototype. `unsafe` is omitted because `ios.toml` has it too.
 const SECTIONS: [&str; 10] = [
     "servers",
     "peers",
@@ -42,14 +42,14 @@ const SECTIONS: [&str; 10] = [
     "config",
 ];
 
-/// Whether a file has the prototype's format. A file named `*.toml` never counts as such, so that its errors are
+/// Whether a file has the prototype's format. A file named `*.toml` is never treated as INI, so that its errors are
 /// reported as TOML errors.
 pub fn is_ini(file: &str, text: &str) -> bool {
     let is_known = |section: &str| SECTIONS.iter().any(|known| known.eq_ignore_ascii_case(section));
-    Path::new(file).extension().is_none_or(|ending| ending != "toml") && ini::sections(text).any(is_known)
+    Path::new(file).extension().is_none_or(|extension| extension != "toml") && ini::sections(text).any(is_known)
 }
 
-/// Converts `text` to an equivalent `ios.toml`. Errors name the lines of `text`.
+/// Converts `text` to an equivalent `ios.toml`. Line numbers in errors refer to `text`.
 pub fn convert(file: &str, text: &str) -> Result<String, ConfigError> {
     let (converted, lines) = Translation::new(file, text)?.into_toml();
     match ClusterFile::parse("ios.toml", &converted) {
@@ -82,7 +82,7 @@ struct Translation {
     members: Vec<Line>,
 }
 
-/// A line of the new file, and the number of the line in the old file that it comes from.
+/// A line of the new file, and its source line number in the old file.
 struct Line {
     text: String,
     from: usize,
@@ -138,12 +138,12 @@ const KNOWN: [SectionKeys; 10] = [
 ];
 
 impl Translation {
-    /// Parses `text`. `file` is its name in errors.
+    /// Parses `text`. `file` is the file name that errors show.
     fn new(file: &str, text: &str) -> Result<Self, ConfigError> {
         let invalid = |message: &str| ConfigError { file: file.to_owned(), line: None, message: message.to_owned() };
         let entries = ini::read(file, text, &KNOWN)?;
         let mut translation = Self::default();
-        translation.members(&entries)?;
+        translation.add_members(&entries)?;
         if translation.members.is_empty() {
             let endpoints = entries.iter().filter(|entry| entry.section == "addresses").map(IniEntry::text);
             let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?.join(",");
@@ -159,13 +159,13 @@ impl Translation {
             ));
         }
         for entry in entries.iter().filter(|entry| entry.key != "address") {
-            translation.setting(entry, &entries)?;
+            translation.add_setting(entry, &entries)?;
         }
         Ok(translation)
     }
 
-    /// The text of the new file, and for each of its lines the number of the line in the old file that it comes from,
-    /// or 0 if there is none.
+    /// Returns the text of the new file, and a map from each of its lines to the source line number in the old file
+    /// (0 if there is none).
     fn into_toml(self) -> (String, Vec<usize>) {
         let tables = [
             ("[cluster]", self.cluster),
@@ -184,18 +184,18 @@ impl Translation {
         (text, lines.iter().map(|line| line.from).collect())
     }
 
-    fn members(&mut self, entries: &[IniEntry<'_>]) -> Result<(), ConfigError> {
-        let of = |section: &'static str| entries.iter().filter(move |entry| entry.section == section);
-        if let (Some(older), Some(_)) = (of("peers").chain(of("clients")).next(), of("servers").next()) {
+    fn add_members(&mut self, entries: &[IniEntry<'_>]) -> Result<(), ConfigError> {
+        let section = |name: &'static str| entries.iter().filter(move |entry| entry.section == name);
+        if let (Some(older), Some(_)) = (section("peers").chain(section("clients")).next(), section("servers").next()) {
             return Err(older.error(format!("[{}] and [servers] both list servers; use only [servers]", older.section)));
         }
-        for (id, entry) in of("servers").enumerate() {
+        for (id, entry) in section("servers").enumerate() {
             let address = entry.text()?;
             let (peer, client) = peer_and_client(address)
                 .ok_or_else(|| entry.must_be("ip:peerport:clientport, such as 127.0.0.1:8090:8080"))?;
-            self.member(id, entry, &peer, &client);
+            self.add_member(id, entry, &peer, &client);
         }
-        let (peers, clients): (Vec<_>, Vec<_>) = (of("peers").collect(), of("clients").collect());
+        let (peers, clients): (Vec<_>, Vec<_>) = (section("peers").collect(), section("clients").collect());
         if let Some(last) = peers.last().or(clients.last()).filter(|_| peers.len() != clients.len()) {
             let (peers, clients) = (peers.len(), clients.len());
             return Err(
@@ -203,19 +203,19 @@ impl Translation {
             );
         }
         for (id, (peer, client)) in peers.into_iter().zip(clients).enumerate() {
-            self.member(id, peer, peer.text()?, client.text()?);
+            self.add_member(id, peer, peer.text()?, client.text()?);
         }
         Ok(())
     }
 
-    fn member(&mut self, id: usize, entry: &IniEntry<'_>, peer: &str, client: &str) {
+    fn add_member(&mut self, id: usize, entry: &IniEntry<'_>, peer: &str, client: &str) {
         let blank = if self.members.is_empty() { "" } else { "\n" };
         // All lines of a member, and the blank line before it, come from one line of the old file.
         let lines = format!("{blank}[[member]]\nid = {id}\npeer = {}\nclient = {}", quoted(peer), quoted(client));
         self.members.extend(lines.split('\n').map(|text| Line { text: text.to_owned(), from: entry.line }));
     }
 
-    fn application(&mut self, entry: &IniEntry<'_>) -> Result<(), ConfigError> {
+    fn add_application(&mut self, entry: &IniEntry<'_>) -> Result<(), ConfigError> {
         match entry.text()? {
             "kv-store" => {}
             "dummy" => {
@@ -227,7 +227,7 @@ impl Translation {
         Ok(())
     }
 
-    fn setting(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
+    fn add_setting(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
         let add = |table: &mut Vec<Line>, key: &str, value: String| {
             table.push(Line { text: format!("{key} = {value}"), from: entry.line });
         };
@@ -251,8 +251,8 @@ impl Translation {
             "BatchInterval" => {
                 add(&mut self.node, "batch_interval", quoted(format!("{}ms", entry.number(0, 3_600_000)?)))
             }
-            "MaxBatch" => self.max_batch(entry, all)?,
-            "Name" | "Application" => self.application(entry)?,
+            "MaxBatch" => self.add_max_batch(entry, all)?,
+            "Name" | "Application" => self.add_application(entry)?,
             "BeforeForce" | "Timeout" | "Backoff" | "ConnectRandom" => {
                 let instead =
                     if entry.key == "BeforeForce" { "is now the option --before-force" } else { "has no equivalent" };
@@ -269,10 +269,10 @@ impl Translation {
     }
 
     /// Without a `BatchInterval` the prototype put one request in each batch, and `MaxBatch` had no effect.
-    fn max_batch(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
+    fn add_max_batch(&mut self, entry: &IniEntry<'_>, all: &[IniEntry<'_>]) -> Result<(), ConfigError> {
         let interval = all.iter().find(|entry| entry.key == "BatchInterval");
-        let waits = interval.map_or(Ok(0), |interval| interval.number(0, 3_600_000))? > 0;
-        let text = match (entry.number(0, 1 << 20)?, waits) {
+        let has_interval = interval.map_or(Ok(0), |interval| interval.number(0, 3_600_000))? > 0;
+        let text = match (entry.number(0, 1 << 20)?, has_interval) {
             (0, true) => return Err(entry.must_be("from 1 to 1048576 if BatchInterval is set")),
             (0, false) => "# MaxBatch = 0 had no effect without a BatchInterval".to_owned(),
             (max, _) => format!("max_batch = {max}"),
@@ -531,7 +531,7 @@ PersistenceMode = osync
     fn the_refusal_names_the_conversion_command() {
         let refused = |file: &str| ClusterFile::parse(file, SERVERS).unwrap_err().to_string();
         assert!(refused("my file.conf").ends_with(" config convert 'my file.conf' ios.toml"));
-        assert!(refused("ios.toml").starts_with("ios.toml:2: "), "errors are those of TOML");
+        assert!(refused("ios.toml").starts_with("ios.toml:2: "), "a .toml file gets TOML errors");
         assert!(!is_ini("a.conf", "[[member]]\nid = 0") && !is_ini("a", "[unsafe]\nforget = true"));
     }
 }

@@ -37,8 +37,8 @@ fn row(setting: &Setting) -> String {
     };
     let expected = (setting.expected)(&draft);
     // The page explains these types once, so the table gives only their short names.
-    let plain = ["a whole number,", "a size,", "a duration in"].into_iter().find(|it| expected.starts_with(it));
-    let expected = plain.map_or(expected.as_str(), |it| it.trim_end_matches(',').trim_end_matches(" in"));
+    let common_type = ["a whole number,", "a size,", "a duration in"].into_iter().find(|it| expected.starts_with(it));
+    let expected = common_type.map_or(expected.as_str(), |it| it.trim_end_matches(',').trim_end_matches(" in"));
     let values = [vec![expected.to_owned()], bounds(setting)].concat().join("; ");
     format!("| `{}` | {default} | {values} | {} |\n", setting.key, setting.description.trim())
 }

@@ -1,5 +1,5 @@
-//! The table of all settings. Parsing, suggestions for unknown keys, `ios config show`, `ios cluster set` and `show`,
-//! and the reference in `docs/configuration.md` derive from it.
+//! The table of all settings. Parsing, suggestions for unknown keys, `ios config show`, `ios cluster set`,
+//! `ios cluster show` and the reference in `docs/configuration.md` derive from it.
 //!
 //! To add a setting, add a field with its default to the struct that uses it, and a row here. Then `UPDATE_EXPECT=1
 //! cargo test -p iosdb reference` rewrites the reference.
@@ -13,7 +13,7 @@ use iosdb_server::Persistence;
 use std::path::PathBuf;
 use toml::de::DeValue;
 
-/// The values that the rows of the table have set, before they are validated together.
+/// The parsed values of all settings, before they are validated together.
 #[derive(Default)]
 pub(super) struct Draft {
     pub file: ClusterFile,

@@ -19,15 +19,16 @@ client = "127.0.0.1:8080"
 fn listen_addresses_of_the_command_line_override_the_file() {
     let listen = "listen_peer = \"0.0.0.0:1\"\nlisten_client = \"0.0.0.0:2\"\n";
     let mut file = ClusterFile::parse("ios.toml", &format!("{MEMBERS}{listen}")).unwrap();
-    let listens = |file: &ClusterFile| file.member(NodeId(0)).unwrap().listen_addresses().cloned().collect::<Vec<_>>();
-    assert_eq!(listens(&file), ["0.0.0.0:1", "0.0.0.0:2"]);
-    assert_eq!(file.options, default_options(), "clients get the addresses to connect to");
+    let listen_addresses =
+        |file: &ClusterFile| file.member(NodeId(0)).unwrap().listen_addresses().cloned().collect::<Vec<_>>();
+    assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "0.0.0.0:2"]);
+    assert_eq!(file.options, default_options(), "listen addresses are not advertised");
     let http = Listen { client: Some("[::]:4".to_owned()), http: Some("10.0.0.1:3".to_owned()), ..Listen::default() };
     file.listen(NodeId(0), http).unwrap();
-    assert_eq!(listens(&file), ["0.0.0.0:1", "[::]:4", "10.0.0.1:3"]);
-    let twice = Listen { http: Some("0.0.0.0:1".to_owned()), ..Listen::default() };
+    assert_eq!(listen_addresses(&file), ["0.0.0.0:1", "[::]:4", "10.0.0.1:3"]);
+    let duplicate = Listen { http: Some("0.0.0.0:1".to_owned()), ..Listen::default() };
     assert_eq!(
-        file.listen(NodeId(0), twice).unwrap_err(),
+        file.listen(NodeId(0), duplicate).unwrap_err(),
         "member n0 would listen on 0.0.0.0:1 twice; use different addresses"
     );
     check(
@@ -36,7 +37,7 @@ fn listen_addresses_of_the_command_line_override_the_file() {
     );
 }
 
-/// The options of a file with these members and no settings.
+/// The options of a file with only `MEMBERS` and no other settings.
 fn default_options() -> Options {
     Options { addresses: ClusterFile::parse("ios.toml", MEMBERS).unwrap().options.addresses, ..Options::default() }
 }
@@ -219,34 +220,34 @@ fn unknown_keys_are_reported_with_line_and_suggestion() {
 
 #[test]
 fn unsafe_quorums_are_refused_with_a_reason() {
-    let five: String = (0..5)
+    let five_members: String = (0..5)
         .map(|id| {
             format!("[[member]]\nid = {id}\npeer = \"127.0.0.1:{}\"\nclient = \"127.0.0.1:{}\"\n", 1 + id, 11 + id)
         })
         .collect();
     check(
-        &format!("[cluster]\nquorum = \"fixed:0\"\n{five}"),
+        &format!("[cluster]\nquorum = \"fixed:0\"\n{five_members}"),
         expect![
             "ios.toml:2: quorum system fixed:0 of 5 members is unsafe: a phase 2 quorum of no members meets no \
              phase 1 quorum, for instance {} and all 5; K must be from 1 to 5"
         ],
     );
     check(
-        &format!("[cluster]\nquorum = \"fixed:-1\"\n{five}"),
+        &format!("[cluster]\nquorum = \"fixed:-1\"\n{five_members}"),
         expect![
             "ios.toml:2: quorum system fixed:-1 of 5 members is unsafe: a phase 2 quorum of no members meets no \
              phase 1 quorum, for instance {} and all 5; K must be from 1 to 5"
         ],
     );
     check(
-        &format!("[cluster]\nquorum = \"fixed:6\"\n{five}"),
+        &format!("[cluster]\nquorum = \"fixed:6\"\n{five_members}"),
         expect![
             "ios.toml:2: quorum system fixed:6 of 5 members is impossible: no phase 2 quorum can have that many \
              members, so nothing could ever be chosen; K must be from 1 to 5"
         ],
     );
     check(
-        &format!("[cluster]\nquorum = \"most\"\n{five}"),
+        &format!("[cluster]\nquorum = \"most\"\n{five_members}"),
         expect![[
             r#"ios.toml:2: quorum in [cluster] must be a quorum system in quotes, such as "majority": unknown quorum system "most"; known are majority, non-strict-majority, all-in, one-in, fixed:K, weighted:..., grid:... and explicit:..."#
         ]],

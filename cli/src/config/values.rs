@@ -8,7 +8,7 @@ use toml::de::DeValue;
 type Reader<T> = Box<dyn Fn(&DeValue<'_>) -> Result<T, String>>;
 type Writer<T> = Box<dyn Fn(&T) -> Option<String>>;
 
-/// The type of a setting whose field is a `T`. [`Setting`](super::settings::Setting) describes the three parts.
+/// The type of a setting whose field is a `T`. [`Setting`](super::settings::Setting) documents the three fields.
 pub(super) struct ValueType<T> {
     expected: String,
     read: Reader<T>,
@@ -37,7 +37,7 @@ impl<T: 'static> ValueType<T> {
         (self.write)(value)
     }
 
-    /// A setting without a default.
+    /// Makes the setting optional: its field is `None` unless the key is given.
     pub fn optional(self) -> ValueType<Option<T>> {
         let Self { expected, read, write } = self;
         ValueType::new(&expected, move |value| read(value).map(Some), move |value| write(value.as_ref()?))
@@ -58,7 +58,7 @@ pub fn quoted(text: impl Display) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
-/// A value that [`ValueType::write`] has returned, as JSON.
+/// Converts a TOML value from [`ValueType::write`] to JSON.
 pub fn to_json(toml: &str) -> serde_json::Value {
     // Such a TOML value is already valid JSON, unless it is a string in single quotes.
     serde_json::from_str(toml).unwrap_or_else(|_| toml.trim_matches('\'').into())
@@ -124,7 +124,7 @@ pub(super) fn parsed<T: FromStr<Err: Display> + Display + 'static>(expected: &st
     ValueType::new(expected, |value| parse(string(value)?), as_string)
 }
 
-/// One of these strings.
+/// A string that must be one of the names in `choices`.
 pub(super) fn choice<T: Copy + PartialEq + 'static>(choices: &[(&'static str, T)]) -> ValueType<T> {
     let expected: Vec<_> = choices.iter().map(|(name, _)| quoted(name)).collect();
     let (by_name, by_value) = (choices.to_vec(), choices.to_vec());
@@ -165,7 +165,7 @@ pub(super) fn thrifty() -> ValueType<Thrifty> {
     ValueType::new("\"auto\", \"on\" or \"off\"", read, as_string)
 }
 
-/// The durable modes of persistence.
+/// A persistence mode that is durable: any except `"none"`.
 pub(super) fn sync_mode() -> ValueType<Persistence> {
     let durable: Vec<_> = Persistence::ALL.into_iter().filter(|(_, mode)| *mode != Persistence::None).collect();
     let ValueType { read, write, .. } = choice(&durable);

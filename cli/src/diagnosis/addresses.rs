@@ -17,7 +17,7 @@ pub(super) const ADDRESSES_DIFFER: &str = "addresses-differ";
 struct Difference<'a> {
     /// The key in `ios.toml`: `peer` or `client`.
     key: &'static str,
-    /// The member that has the address.
+    /// The member that the address belongs to.
     node: NodeId,
     own: &'a str,
     others: &'a str,
@@ -25,33 +25,33 @@ struct Difference<'a> {
 
 /// An address mismatch that prevents peers or clients from connecting.
 pub(super) fn harmful(subject: &Subject<'_>) -> Option<Diagnosis> {
-    describe(subject).filter(|_| is_harmful(subject))
+    diagnose_mismatch(subject).filter(|_| is_harmful(subject))
 }
 
 /// An address mismatch that has no effect yet.
 pub(super) fn harmless(subject: &Subject<'_>) -> Option<Diagnosis> {
-    describe(subject).filter(|_| !is_harmful(subject))
+    diagnose_mismatch(subject).filter(|_| !is_harmful(subject))
 }
 
 /// The member listens where other machines cannot reach it, and has no connection to at least one peer.
 pub(super) fn harmful_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
-    loopback(subject).filter(|_| !subject.missing_peers().is_empty())
+    diagnose_loopback(subject).filter(|_| !subject.missing_peers().is_empty())
 }
 
 /// The member listens on a loopback address, but is connected to all peers through its outgoing connections.
 pub(super) fn harmless_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
-    loopback(subject).filter(|_| subject.missing_peers().is_empty())
+    diagnose_loopback(subject).filter(|_| subject.missing_peers().is_empty())
 }
 
-fn loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
+fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
     let address = subject.report.host.loopback.as_ref()?;
     let description = LISTENS_ON_LOOPBACK.describe(subject.report)?;
-    let first = format!(
+    let first_step = format!(
         "correct its name in /etc/hosts there, or set listen_peer = \"0.0.0.0:{}\" and listen_client likewise in {}",
         address.rsplit_once(':')?.1,
         subject.file()
     );
-    Some((description, restart(subject.member).after(&first)))
+    Some((description, restart(subject.member).after(&first_step)))
 }
 
 /// Detects an endpoint that is not a client port.
@@ -109,7 +109,7 @@ fn differences<'a>(subject: &'a Subject<'_>) -> Vec<Difference<'a>> {
     all.collect()
 }
 
-fn describe(subject: &Subject<'_>) -> Option<Diagnosis> {
+fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let differences = differences(subject);
     let list = |address: fn(&Difference<'_>) -> String| {
         let all = differences.iter().map(|difference| {
@@ -125,6 +125,6 @@ fn describe(subject: &Subject<'_>) -> Option<Diagnosis> {
         "its addresses differ from those in the configurations of other members: {}",
         list(|difference| difference.own.to_owned())
     );
-    let first = format!("write {} into {file}", list(|difference| difference.others.to_owned()));
-    Some((description, restart(subject.member).after(&first)))
+    let first_step = format!("write {} into {file}", list(|difference| difference.others.to_owned()));
+    Some((description, restart(subject.member).after(&first_step)))
 }

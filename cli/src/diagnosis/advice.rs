@@ -67,7 +67,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
         )
         .into();
     }
-    let join = format!("--join {} --replace", running(member, all));
+    let join_options = format!("--join {} --replace", running(member, all));
     let text = format!("if its data is lost, let an empty directory take its place{}", member.on_machine());
     match (&member.start, member.node) {
         // A service cannot be given further arguments, and no other process may use its directory.
@@ -76,11 +76,12 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
                 "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto as in \
                  deploy/ios.service)"
             );
-            let vote = format!("ios member replace {id} --endpoints {} --timeout 600s", running(member, all));
-            Advice { text, commands: vec![format!("{} && {vote}", start.launch.start)] }
+            let replace_command =
+                format!("ios member replace {id} --endpoints {} --timeout 600s", running(member, all));
+            Advice { text, commands: vec![format!("{} && {replace_command}", start.launch.start)] }
         }
-        (Some(start), _) => Advice { text, commands: vec![format!("{} {join}", start.command())] },
-        _ => format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join}`").into(),
+        (Some(start), _) => Advice { text, commands: vec![format!("{} {join_options}", start.command())] },
+        _ => format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join_options}`").into(),
     }
 }
 

@@ -18,14 +18,14 @@ pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
         let text = format!("do not stop it: its memory may hold the last copy; {put_back}. Else save the data first");
         return format!("{text}: `{save}`").into();
     }
-    let mut next = replace(subject.member, subject.all);
-    next.text = format!("{put_back}; {}", next.text);
-    next.commands.splice(0..0, subject.member.start.as_ref().map(|start| start.launch.stop.clone()));
-    next
+    let mut advice = replace(subject.member, subject.all);
+    advice.text = format!("{put_back}; {}", advice.text);
+    advice.commands.splice(0..0, subject.member.start.as_ref().map(|start| start.launch.stop.clone()));
+    advice
 }
 
-/// Whether the cluster has a leader with a writable disk. If so, a quorum still stores the leader's writes, or it would
-/// not lead.
+/// Whether the cluster has a leader with a writable disk. If so, a quorum still stores its writes: otherwise it
+/// would no longer be the leader.
 fn has_writable_leader(subject: &Subject<'_>) -> bool {
     let leader = subject.status.cluster.and_then(|cluster| leader_of(subject.all, cluster));
     let report: Option<&Report> = leader.and_then(|leader| leader.answer.as_ref().ok());
@@ -55,12 +55,12 @@ pub(super) fn out_of_resources(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
-    let first = format!(
+    let first_step = format!(
         "if [unsafe] in {} has `forget`, leave it running and set up a new cluster; otherwise remove `persistence` \
          from [unsafe]",
         subject.file()
     );
-    restart(subject.member).after(&first)
+    restart(subject.member).after(&first_step)
 }
 
 pub(super) fn disk_slow(_: &Subject<'_>) -> Advice {
@@ -118,10 +118,10 @@ pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
 pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
     // Indexing cannot fail: this condition is raised only if the report has both addresses.
     let node = subject.status.node;
-    let (own, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
+    let (configured, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
     format!(
-        "if it has moved, tell the cluster: `ios member move {} --client {own}`, with --peer if that has changed too; \
-         otherwise write {recorded} into {}, and restart it",
+        "if it has moved, tell the cluster: `ios member move {} --client {configured}`, with --peer if that has \
+         changed too; otherwise write {recorded} into {}, and restart it",
         node.0,
         subject.file()
     )

@@ -1,4 +1,4 @@
-//! Members of a healthy cluster of two, for tests that then change one report.
+//! Test fixtures: the members of a healthy two-member cluster, whose reports a test can modify.
 
 use crate::members::{PolledMember, StartInfo};
 use iosdb_core::{

@@ -1,4 +1,4 @@
-//! Every check finds its problem, and none finds one in a healthy cluster.
+//! Tests that each check detects its problem, and that a healthy cluster has no findings.
 
 use super::{
     sample::{member, silent},
@@ -23,9 +23,12 @@ fn findings_for(members: &[PolledMember]) -> Vec<(bool, String)> {
 }
 
 #[track_caller]
-fn check(is_current: bool, words: &str, change: impl FnOnce(&mut Report)) {
+fn check(is_current: bool, expected: &str, change: impl FnOnce(&mut Report)) {
     let findings = findings_after_change(change);
-    assert!(matches!(&findings[..], [(at, one)] if *at == is_current && one.contains(words)), "{words}: {findings:?}");
+    assert!(
+        matches!(&findings[..], [(current, text)] if *current == is_current && text.contains(expected)),
+        "{expected}: {findings:?}"
+    );
 }
 
 #[test]
@@ -67,7 +70,7 @@ fn every_current_problem_comes_with_advice() {
 fn learner_is_not_reported_as_a_partition() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
     let findings = findings_for(&[member(0, alone), member(1, |report| report.status.role = Role::Learner)]);
-    assert!(matches!(&findings[..], [(true, one)] if one.contains("has no vote yet")), "{findings:?}");
+    assert!(matches!(&findings[..], [(true, text)] if text.contains("has no vote yet")), "{findings:?}");
 }
 
 #[test]
@@ -83,7 +86,7 @@ fn storage_faults_state_whether_recovery_is_automatic() {
 }
 
 #[test]
-fn every_future_problem_comes_with_advice() {
+fn every_warning_comes_with_advice() {
     check(false, "[unsafe]", |report| report.host.durable = false);
     check(false, "takes 30ms or longer", |report| report.host.sync_p99 = Span::millis(30));
     check(false, "512 MiB are free", |report| {
@@ -101,17 +104,17 @@ fn every_future_problem_comes_with_advice() {
     });
     check(false, "9 unplanned elections in the last 10 minutes", |report| report.host.recent_elections = 9);
     check(false, "it runs 0.0.9, n0 runs 0.1.0", |report| report.host.version = "0.0.9".to_owned());
-    let next =
+    let advice =
         "write client = \"127.0.0.1:8080\" for member 0 into /c/ios.toml, then restart it: kill 101 && ios serve";
-    check(false, next, |report| {
+    check(false, advice, |report| {
         report.client_addresses.insert(NodeId(0), "elsewhere:1".to_owned());
     });
 }
 
 #[test]
 fn an_address_that_prevents_connections_is_a_current_problem() {
-    let next = "write client = \"127.0.0.1:8081\" for member 1 into /c/ios.toml";
-    check(true, next, |report| {
+    let advice = "write client = \"127.0.0.1:8081\" for member 1 into /c/ios.toml";
+    check(true, advice, |report| {
         report.client_addresses.insert(NodeId(1), "127.0.0.1:9999".to_owned());
     });
     let peers = |id: u8, port: u16, report: &mut Report| {
@@ -121,7 +124,7 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
     // The other member lacks the connection too, but for the same reason, so only one finding is reported.
     let findings = findings_for(&[member(0, |report| peers(0, 1, report)), member(1, |report| peers(1, 2, report))]);
     assert!(
-        matches!(&findings[..], [(true, one)] if one.contains("write peer = \"127.0.0.1:1\" for member 1")),
+        matches!(&findings[..], [(true, text)] if text.contains("write peer = \"127.0.0.1:1\" for member 1")),
         "{findings:?}"
     );
 }
@@ -129,23 +132,23 @@ fn an_address_that_prevents_connections_is_a_current_problem() {
 #[test]
 fn down_member_gets_its_original_start_command() {
     let alone = |report: &mut Report| report.status.reachable = vec![NodeId(0)];
-    let findings_after = |change: fn(&mut PolledMember)| {
+    let advice_after = |change: fn(&mut PolledMember)| {
         let mut members = [member(0, alone), silent(1)];
         change(&mut members[1]);
         findings_for(&members).remove(0).1
     };
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
-    assert_eq!(findings_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
-    let elsewhere = findings_after(|member| member.start.as_mut().unwrap().is_here = false);
+    assert_eq!(advice_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
+    let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_here = false);
     assert!(elsewhere.contains("start it again on its machine, here (if its data is lost, "), "{elsewhere}");
     assert!(elsewhere.ends_with(&format!("`{command} --join 127.0.0.1:8080 --replace`): {command}")), "{elsewhere}");
-    let unknown = findings_after(|member| member.start = None);
+    let unknown = advice_after(|member| member.start = None);
     assert!(unknown.contains("`ios serve --id 1 --config FILE --data DIRECTORY`"), "{unknown}");
     assert!(unknown.contains("--id 1 --config FILE --data DIRECTORY --join 127.0.0.1:8080 --replace`"), "{unknown}");
-    let blank = findings_after(|member| member.start.as_mut().unwrap().is_blank = true);
+    let blank = advice_after(|member| member.start.as_mut().unwrap().is_blank = true);
     assert!(blank.contains("/d/n1 is missing or empty: if the directory was moved"), "{blank}");
     assert!(blank.ends_with(&format!("{command} --join 127.0.0.1:8080 --replace")), "{blank}");
-    let service = findings_after(|member| {
+    let service = advice_after(|member| {
         let start = member.start.as_mut().unwrap();
         (start.is_blank, start.launch.start) = (true, "systemctl restart ios".to_owned());
     });
@@ -153,9 +156,9 @@ fn down_member_gets_its_original_start_command() {
         service.contains(": systemctl restart ios && ios member replace 1 --endpoints 127.0.0.1:8080"),
         "{service}"
     );
-    assert!(!service.contains("ios serve"), "root would leave its files in the directory: {service}");
-    let taken = findings_after(|member| member.is_connected = true);
-    assert!(taken.ends_with(&format!("ss -ltnp 'sport = :8081'; {command}")), "{taken}");
+    assert!(!service.contains("ios serve"), "`ios serve` as root would leave root-owned files: {service}");
+    let port_in_use = advice_after(|member| member.is_connected = true);
+    assert!(port_in_use.ends_with(&format!("ss -ltnp 'sport = :8081'; {command}")), "{port_in_use}");
 }
 
 #[test]
@@ -163,15 +166,15 @@ fn missing_member_during_bootstrap_is_advised_to_init() {
     let bootstrap = |report: &mut Report| (report.status.reachable, report.status.cluster) = (vec![NodeId(0)], None);
     let mut members = [member(0, bootstrap), silent(1)];
     members[1].start = None;
-    let findings = diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap().advice();
-    assert!(findings.contains("`ios init --id 1 ") && !findings.contains("--join"), "{findings}");
+    let advice = diagnose(&members).iter().find(|finding| finding.member == Some(1)).unwrap().advice();
+    assert!(advice.contains("`ios init --id 1 ") && !advice.contains("--join"), "{advice}");
 }
 
 #[test]
 fn foreign_cluster_at_a_member_address_gets_stop_and_start_commands() {
-    let alone = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
-    // The other members know the member that was at this address before.
-    let mut members = [member(0, |_| ()), member(1, alone)];
+    let other_cluster = |report: &mut Report| report.status.cluster = Some(ClusterId(8));
+    // The other member still knows how the previous member at this address was launched.
+    let mut members = [member(0, |_| ()), member(1, other_cluster)];
     let expected_launch = members[1].start.clone().unwrap().launch;
     members[0].answer.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);
     members[1].start.as_mut().unwrap().launch.stop = "kill 999".to_owned();
@@ -189,20 +192,20 @@ fn state_divergence_reports_both_members() {
 
 #[test]
 fn a_member_is_behind_when_others_are_far_ahead() {
-    let far = |report: &mut Report| report.status.commit_index = Index(20_000);
-    let findings = findings_for(&[member(0, far), member(1, |report| report.status.applied = Index(9))]);
-    assert!(matches!(&findings[..], [(true, one)] if one.contains("19991 entries behind")), "{findings:?}");
+    let far_ahead = |report: &mut Report| report.status.commit_index = Index(20_000);
+    let findings = findings_for(&[member(0, far_ahead), member(1, |report| report.status.applied = Index(9))]);
+    assert!(matches!(&findings[..], [(true, text)] if text.contains("19991 entries behind")), "{findings:?}");
 }
 
 #[test]
 fn stopped_member_is_distinguished_from_unreachable_member() {
-    let words = |reachable: Vec<NodeId>| {
+    let description = |reachable: Vec<NodeId>| {
         let mut findings = diagnose(&[member(0, |report| report.status.reachable = reachable), silent(1)]);
-        assert_eq!((findings.len(), findings[0].member), (1, Some(1)), "nothing is wrong with the other one");
+        assert_eq!((findings.len(), findings[0].member), (1, Some(1)), "only the silent member has a finding");
         findings.remove(0).description
     };
-    assert_eq!(words(vec![NodeId(0)]), "it does not answer (refused)");
-    assert_eq!(words(vec![NodeId(0), NodeId(1)]), "it runs, but does not answer from here (refused)");
+    assert_eq!(description(vec![NodeId(0)]), "it does not answer (refused)");
+    assert_eq!(description(vec![NodeId(0), NodeId(1)]), "it runs, but does not answer from here (refused)");
 }
 
 #[test]

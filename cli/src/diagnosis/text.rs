@@ -1,4 +1,4 @@
-//! Findings as text: a paragraph for people, a line for scripts.
+//! Formats a finding as a paragraph for people, or as one line for scripts.
 
 use super::Finding;
 use crate::members::PolledMember;

@@ -265,8 +265,8 @@ fn attach(text: &str) -> Result<Attach, String> {
     if text == "keep" { Ok(Attach::Keep) } else { lease(text).map(Attach::To) }
 }
 
-// `--prefix` is a flag, so it can follow the key, as in `etcdctl`. It can also precede the key, which then looks like
-// the option's value.
+// `--prefix` is a flag, so it can follow the key, as in `etcdctl`. It can also precede the key, so that the key
+// reads like the option's value.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Prefix {
     /// Take the argument as a prefix, which stands for all keys that begin with it

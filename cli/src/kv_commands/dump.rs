@@ -33,10 +33,10 @@ use std::{
     path::Path,
 };
 
-/// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help of `ios
-/// import` names this number.
+/// Maximum number of keys in one request of an import. Each key may also need a delete operation. The help text of
+/// `ios import` quotes this number.
 const IMPORT_BATCH: usize = 500;
-/// An import request is sent once it reaches this many bytes. Its last key can take it over this size, which is safe
+/// An import request is sent once it reaches this many bytes. Its last key may push it over this size, which is safe
 /// because a member accepts 1.5 times as much.
 const REQUEST_BYTES: usize = 400 << 10;
 /// The maximum line length in bytes. The largest value needs a quarter of this, even if each byte is escaped as six
@@ -55,7 +55,7 @@ pub fn export(
     let cluster = find_cluster(&endpoints(global)?, global.timeout);
     let cluster = cluster.map_err(|error| CommandError::new(Exit::Unreachable, error.to_string()))?;
     let mut pages = Pages::new(prefix, at, None, Part::Entries)?;
-    let (mut keys, mut ended) = (0_u64, 0_u64);
+    let (mut keys, mut omitted) = (0_u64, 0_u64);
     let mut ttls = BTreeMap::new();
     let mut has_started = false;
     while let Some(reply) = pages.next(connection)? {
@@ -64,25 +64,25 @@ pub fn export(
             text = export::first_line(cluster, pages.revision, prefix);
         }
         for pair in found_in(&reply)?.pairs.items() {
-            match entry(connection, pair, &mut ttls)? {
+            match export_line(connection, pair, &mut ttls)? {
                 Some(line) => {
                     text.push_str(&line);
                     keys += 1;
                 }
-                None => ended += 1,
+                None => omitted += 1,
             }
         }
         data(text.as_bytes())?;
     }
     data(export::last_line(keys).as_bytes())?;
-    if ended > 0 {
-        notice(format_args!("{ended} keys are left out, because their leases have ended since that revision"));
+    if omitted > 0 {
+        notice(format_args!("{omitted} keys are left out, because their leases have ended since that revision"));
     }
     Ok(Exit::Ok)
 }
 
 /// The export line for a key, or `None` if the key's lease has ended in the meantime.
-fn entry(
+fn export_line(
     connection: &mut Connection,
     pair: Pair<'_>,
     ttls: &mut BTreeMap<LeaseId, Option<Span>>,
@@ -148,7 +148,7 @@ struct ExportEntry {
 }
 
 /// Decodes bytes that are given either as text or in hexadecimal.
-fn bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, String> {
+fn decode_bytes(name: &str, text: Option<String>, hex: Option<String>) -> Result<Vec<u8>, String> {
     match (text, hex) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(hex)) => {
@@ -174,7 +174,7 @@ struct Reader<'f> {
 }
 
 impl<'f> Reader<'f> {
-    /// Reads the first line.
+    /// Opens an export and reads its first line.
     fn open(mut file: &'f File, name: &Path) -> Result<Self, CommandError> {
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
         let head = ExportHeader { revision: Revision(0), prefix: Vec::new() };
@@ -190,14 +190,15 @@ impl<'f> Reader<'f> {
         if fields.format.as_deref() != Some(FORMAT) {
             return Err(reader.error_at_line(&format!("the first line of an export has \"format\":\"{FORMAT}\"")));
         }
-        let prefix = bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
+        let prefix =
+            decode_bytes("prefix", fields.prefix, fields.prefix_hex).map_err(|why| reader.error_at_line(&why))?;
         let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
         encode(&[Operation::Raise { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
         reader.head = ExportHeader { revision, prefix };
         Ok(reader)
     }
 
-    /// Reads the next key. `None` after the last one, if the file is complete.
+    /// Reads the next entry. Returns `None` after the last one, and fails if the file is incomplete.
     fn next(&mut self) -> Result<Option<ExportEntry>, CommandError> {
         let fields = self.require_line().and_then(|text| self.fields(&text))?;
         if let Some(keys) = fields.keys {
@@ -221,8 +222,8 @@ impl<'f> Reader<'f> {
     }
 
     fn entry(&self, fields: Fields) -> Result<ExportEntry, String> {
-        let key = bytes("key", fields.key, fields.key_hex)?;
-        let value = bytes("value", fields.value, fields.value_hex)?;
+        let key = decode_bytes("key", fields.key, fields.key_hex)?;
+        let value = decode_bytes("value", fields.value, fields.value_hex)?;
         let limits = Limits::default();
         if key.len() > limits.key || value.len() > limits.value {
             return Err(format!("a key may have {} bytes, and a value {}", limits.key, limits.value));
@@ -280,7 +281,7 @@ impl<'f> Reader<'f> {
 }
 
 /// Opens a file so that it can be read twice. Copies a pipe, or standard input for `-`, to a temporary file.
-fn open(path: &Path) -> Result<File, CommandError> {
+fn open_seekable(path: &Path) -> Result<File, CommandError> {
     let failed = |error| CommandError::system(&format!("read {}", path.display()), error);
     let mut input: Box<dyn Read> = if path.as_os_str() == "-" {
         Box::new(io::stdin())
@@ -316,10 +317,10 @@ pub fn import(
         return Err(CommandError::new(Exit::Usage, "name a file, or pipe an export into this command, or use --etcd"));
     }
     let path = path.unwrap_or(Path::new("-"));
-    let file = open(path)?;
-    let mut reader = Reader::open(&file, path).map_err(not_done)?;
-    while reader.next().map_err(not_done)?.is_some() {}
-    let all = reader.keys;
+    let file = open_seekable(path)?;
+    let mut reader = Reader::open(&file, path).map_err(nothing_written)?;
+    while reader.next().map_err(nothing_written)?.is_some() {}
+    let total = reader.keys;
 
     let mut reader = Reader::open(&file, path)?;
     let (revision, leases) = (Revision(0), BTreeMap::new());
@@ -328,7 +329,7 @@ pub fn import(
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         let advice = "nothing is lost if you import the file again";
-        CommandError::new(exit, format!("{written} of {all} keys were written, then this failed: {error}; {advice}"))
+        CommandError::new(exit, format!("{written} of {total} keys were written, then this failed: {error}; {advice}"))
     })?;
     let Import { written, deleted, revision, .. } = import;
     if replace && import.has_lost_results {
@@ -348,7 +349,7 @@ pub fn import(
     Ok(Exit::Ok)
 }
 
-fn not_done(mut error: CommandError) -> CommandError {
+fn nothing_written(mut error: CommandError) -> CommandError {
     error.message = format!("nothing was written: {}", error.message);
     error
 }
@@ -372,29 +373,29 @@ impl Import<'_> {
         let prefix = reader.head.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
-        let mut next = prefix.clone();
+        let mut gap_start = prefix.clone();
         loop {
-            let (entries, are_last) = read_batch(reader)?;
-            self.renew(&entries)?;
+            let (entries, is_last_batch) = read_batch(reader)?;
+            self.renew_leases(&entries)?;
             let mut batch = Vec::new();
             for ExportEntry { key, value, lease } in &entries {
                 if replace {
-                    let between = Keys::Between(&next, key);
-                    Operation::Delete { keys: between, limit: DELETE_BATCH, previous: false }.encode(&mut batch);
+                    let gap = Keys::Between(&gap_start, key);
+                    Operation::Delete { keys: gap, limit: DELETE_BATCH, previous: false }.encode(&mut batch);
                 }
                 let lease = lease.map_or(LeaseId::NONE, |(lease, _)| self.leases[&lease]);
                 Operation::put_with_lease(key, value, lease).encode(&mut batch);
-                next = [&key[..], b"\0"].concat();
+                gap_start = [&key[..], b"\0"].concat();
             }
-            if are_last && replace {
-                Operation::Delete { keys: range.starting_at(&next), limit: DELETE_BATCH, previous: false }
+            if is_last_batch && replace {
+                Operation::Delete { keys: range.starting_at(&gap_start), limit: DELETE_BATCH, previous: false }
                     .encode(&mut batch);
             }
             if !batch.is_empty() {
                 self.send(&batch)?;
             }
             self.written += entries.len() as u64;
-            if are_last {
+            if is_last_batch {
                 return Ok(());
             }
         }
@@ -417,14 +418,14 @@ impl Import<'_> {
     }
 
     fn ask(&mut self, request: &Bytes) -> Result<Answer, CommandError> {
-        let (answer, has_lost) = ask_until_results(self.connection, Access::Write, request)?;
-        self.has_lost_results |= has_lost;
+        let (answer, were_results_lost) = ask_until_results(self.connection, Access::Write, request)?;
+        self.has_lost_results |= were_results_lost;
         Ok(answer)
     }
 
     /// For each lease in these entries, grants or refreshes the new lease that replaces it, so that the new lease has
     /// its full TTL.
-    fn renew(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
+    fn renew_leases(&mut self, entries: &[ExportEntry]) -> Result<(), CommandError> {
         let needed: BTreeMap<LeaseId, Span> = entries.iter().filter_map(|entry| entry.lease).collect();
         let (old, new): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();

@@ -1,11 +1,11 @@
 //! `ios import --etcd`: copies a running etcd to Ios, and follows its changes until the clients can switch.
 //!
 //! The import writes to Ios in two ways, and either one alone would give the right result:
-//! - *Copying* compares both stores key by key, with etcd as it is at one revision, and writes the differences. Into an
-//!   empty store, it writes everything. A final copy confirms that nothing differs.
+//! - *Copying* compares Ios key by key with one revision of etcd, and writes the differences. If Ios is empty, that is
+//!   everything. A final copy confirms that nothing differs.
 //! - *Following* writes the changes of a watch as they arrive, which leaves little work for the final copy.
 //!
-//! If a compaction or a broken connection hides changes from the watch, another copy finds them.
+//! If the watch misses changes because of a compaction or a broken connection, another copy finds them.
 //!
 //! The revisions of Ios begin far above those of etcd, and all lower revisions are compacted. So a client that switches
 //! to Ios with a cached etcd revision gets an error and reads again. It never mistakes a changed key for an unchanged
@@ -52,7 +52,7 @@ use std::{
 
 /// How far the revisions of Ios start above those of etcd. etcd cannot create this many revisions during an import.
 const REVISION_OFFSET: i64 = 1_000_000_000_000;
-/// Changes of several revisions are written together up to this many bytes.
+/// Changes from several revisions are batched into one write, up to this many bytes.
 const BATCH_BYTES: usize = 400 << 10;
 /// The size of an operation in a request in bytes, excluding its key and value.
 const OPERATION_BYTES: usize = 32;
@@ -62,8 +62,8 @@ const REFRESH_BATCH: usize = 10_000;
 const LEASE_SYNC_INTERVAL: Span = Span::secs(1);
 /// How long etcd must go without writes before the import finishes.
 const QUIET_PERIOD: Span = Span::secs(1);
-/// The maximum number of comparisons of the two stores before the import gives up. The limit applies once at the
-/// beginning and once at the end.
+/// The maximum number of comparisons of the two stores before the import gives up. The limit applies separately to the
+/// initial copy and to the cutover.
 const COMPARISONS_MAX: usize = 5;
 /// Pause before another attempt to connect.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -119,7 +119,7 @@ struct Import<'c> {
     revision: Revision,
 }
 
-/// Copies the etcd at `url`, with the certificates that `etcd` names.
+/// Copies the etcd at `url`, using the certificates given in `etcd`.
 pub fn import(
     connection: &mut Connection,
     global: &Global,
@@ -133,22 +133,22 @@ pub fn import(
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
     let mut import = Import { connection, source, leases, refresh_at, revision };
     import.begin(replace).map_err(CopyError::into_command_error)?;
-    let advice = |error: CommandError| {
+    let with_advice = |error: CommandError| {
         let why = format!("{error}; to go on from here, repeat the command with --replace");
         CommandError::new(error.exit, why)
     };
-    let copied = import.copy_with_retries().map_err(|error| advice(error.into_command_error()))?;
+    let copied = import.copy_with_retries().map_err(|error| with_advice(error.into_command_error()))?;
     let is_interrupted = interrupt_flag()?;
     let Copied { keys, revision, .. } = copied;
     notice(format_args!("{keys} keys are copied, as of revision {revision} of etcd; changes follow as they come"));
     notice("to switch: stop the programs that write to etcd, press Ctrl-C here, and wait for the last line");
-    let (mut next, mut last_error) = (Ok(copied), String::new());
+    let (mut last_copy, mut last_error) = (Ok(copied), String::new());
     while !is_interrupted.load(Ordering::Relaxed) {
-        let followed = next.and_then(|copied| import.follow(copied.revision, &is_interrupted));
+        let followed = last_copy.and_then(|copied| import.follow(copied.revision, &is_interrupted));
         match followed {
             Ok(()) => break,
             Err(CopyError::Stale) => {}
-            Err(CopyError::Fatal(error)) => return Err(advice(error)),
+            Err(CopyError::Fatal(error)) => return Err(with_advice(error)),
             Err(CopyError::Unreachable(error)) => {
                 if last_error != error.message {
                     notice(format_args!("{error}; trying again"));
@@ -161,9 +161,9 @@ pub fn import(
                 }
             }
         }
-        next = import.copy();
+        last_copy = import.copy();
     }
-    let copied = import.finish().map_err(|error| advice(error.into_command_error()))?;
+    let copied = import.finish().map_err(|error| with_advice(error.into_command_error()))?;
     print(global, &copied, &import)?;
     Ok(Exit::Ok)
 }
@@ -200,8 +200,8 @@ fn print(global: &Global, copied: &Copied, import: &Import<'_>) -> Result<(), Co
 impl Import<'_> {
     /// Raises the revision of Ios. Fails if Ios has keys and `replace` is not set.
     fn begin(&mut self, replace: bool) -> Result<(), CopyError> {
-        let all = request(&[Operation::count(Keys::ALL)]);
-        let found = self.ask(Access::Read, all)?;
+        let count_all = request(&[Operation::count(Keys::ALL)]);
+        let found = self.ask(Access::Read, count_all)?;
         let keys = found_in(&found.reply).map_err(CopyError::Fatal)?.count;
         if keys > 0 && !replace {
             let why = format!(
@@ -244,10 +244,10 @@ impl Import<'_> {
                 let (page, is_truncated) = self.source.page(&from, revision)?;
                 (in_etcd, more) = (page.into(), is_truncated);
             }
-            // The pages fetched from etcd so far cover all keys before `known`.
-            let known = in_etcd.back().filter(|_| more).map(|last| after(&last.key));
-            let (mut in_ios, next) = self.ios_page(&from, known.as_ref())?;
-            let end = next.or(known);
+            // The pages fetched from etcd so far cover all keys before `fetched_end`.
+            let fetched_end = in_etcd.back().filter(|_| more).map(|last| after(&last.key));
+            let (mut in_ios, next_in_ios) = self.ios_page(&from, fetched_end.as_ref())?;
+            let end = next_in_ios.or(fetched_end);
             let mut changes = Changes::new();
             while let Some(entry) = in_etcd.pop_front_if(|entry| end.as_ref().is_none_or(|end| entry.key < *end)) {
                 copied.keys += 1;
@@ -271,15 +271,15 @@ impl Import<'_> {
         let keys = end.map_or(Keys::From(from), |end| Keys::Between(from, end));
         let answer = self.ask(Access::Read, request(&[Operation::Range(Range::new(keys))]))?;
         let found = found_in(&answer.reply).map_err(CopyError::Fatal)?;
-        let part = |part: &[u8]| answer.reply.slice_ref(part);
-        let state = |value, lease| Some((part(value), lease));
-        let in_ios = found.pairs.items().map(|pair| (part(pair.key), state(pair.value, pair.metadata.lease)));
-        Ok((in_ios.collect(), found.more.then(|| part(found.next))))
+        let to_bytes = |slice: &[u8]| answer.reply.slice_ref(slice);
+        let state = |value, lease| Some((to_bytes(value), lease));
+        let in_ios = found.pairs.items().map(|pair| (to_bytes(pair.key), state(pair.value, pair.metadata.lease)));
+        Ok((in_ios.collect(), found.more.then(|| to_bytes(found.next))))
     }
 
-    /// Watches etcd after revision `copied`, and writes each change to Ios as it arrives.
-    fn follow(&mut self, copied: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
-        self.source.watch(copied + 1)?;
+    /// Watches etcd after `copied_revision`, and writes each change to Ios as it arrives.
+    fn follow(&mut self, copied_revision: i64, is_interrupted: &AtomicBool) -> Result<(), CopyError> {
+        self.source.watch(copied_revision + 1)?;
         let mut events = Vec::new();
         while !is_interrupted.load(Ordering::Relaxed) {
             self.sync_leases()?;
@@ -287,9 +287,9 @@ impl Import<'_> {
             events.extend(response.events);
             // If the response is a fragment, more events of its last revision may follow, so that revision is held
             // back.
-            let last = events.last().filter(|_| response.fragment).map(revision_of);
-            let whole = events.iter().take_while(|event| Some(revision_of(event)) != last).count();
-            self.apply(events.drain(..whole).collect())?;
+            let held_back = events.last().filter(|_| response.fragment).map(revision_of);
+            let complete = events.iter().take_while(|event| Some(revision_of(event)) != held_back).count();
+            self.apply(events.drain(..complete).collect())?;
         }
         Ok(())
     }
@@ -299,12 +299,12 @@ impl Import<'_> {
         let (mut changes, mut length) = (Changes::new(), 0);
         for revision in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let entries = || revision.iter().filter_map(|event| Some((event.r#type(), event.kv.clone()?)));
-            let more: usize = entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_BYTES).sum();
-            if length + more > BATCH_BYTES || changes.len() + revision.len() > OPERATIONS_MAX {
+            let added: usize = entries().map(|(_, entry)| entry.key.len() + entry.value.len() + OPERATION_BYTES).sum();
+            if length + added > BATCH_BYTES || changes.len() + revision.len() > OPERATIONS_MAX {
                 self.write(&std::mem::take(&mut changes))?;
                 length = 0;
             }
-            length += more;
+            length += added;
             changes.extend(entries().map(|(kind, entry)| {
                 let state = if kind == EventType::Put { state_of(&entry) } else { None };
                 (entry.key, state)
@@ -315,8 +315,8 @@ impl Import<'_> {
 
     /// Writes changes with as few requests as possible.
     fn write(&mut self, changes: &Changes) -> Result<(), CopyError> {
-        let named: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
-        self.grant(named.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
+        let referenced: BTreeSet<LeaseId> = changes.values().flatten().map(|(_, lease)| *lease).collect();
+        self.grant(referenced.into_iter().filter(|lease| *lease != LeaseId::NONE).collect())?;
         let (mut batch, mut operations) = (Vec::new(), 0);
         for (key, state) in changes {
             let length = check_length(key, state).map_err(CopyError::Fatal)?;
@@ -360,8 +360,8 @@ impl Import<'_> {
         let in_etcd = self.source.leases()?;
         self.leases.retain(|lease, _| in_etcd.contains(lease));
         self.grant(in_etcd.into_iter().collect())?;
-        let all: Vec<LeaseId> = self.leases.keys().copied().collect();
-        for chunk in all.chunks(REFRESH_BATCH) {
+        let lease_ids: Vec<LeaseId> = self.leases.keys().copied().collect();
+        for chunk in lease_ids.chunks(REFRESH_BATCH) {
             let leases = encode_list(chunk);
             let refresh = request(&[Operation::Refresh { leases: List::new(&leases) }]);
             let answer = self.ask(Access::Write, refresh)?;
@@ -380,7 +380,7 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Moves the next refresh to an earlier time if a lease could otherwise expire first.
+    /// Brings the next refresh forward if a lease could otherwise expire first.
     fn schedule_refresh(&mut self) {
         if let Some(shortest) = self.leases.values().min() {
             self.refresh_at = self.refresh_at.min(self.source.now() + Span(shortest.0 / 3));
@@ -454,13 +454,14 @@ fn revision_of(event: &Event) -> i64 {
 
 /// The size in bytes of the operation that writes a key. Fails if the key or the value exceeds the limits of Ios.
 fn check_length(key: &Bytes, state: &KeyState) -> Result<usize, CommandError> {
-    let (limits, value) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
-    if key.len() <= limits.key && value <= limits.value {
-        return Ok(key.len() + value + OPERATION_BYTES);
+    let (limits, value_bytes) = (Limits::default(), state.as_ref().map_or(0, |(value, _)| value.len()));
+    if key.len() <= limits.key && value_bytes <= limits.value {
+        return Ok(key.len() + value_bytes + OPERATION_BYTES);
     }
     let text: String = String::from_utf8_lossy(key).chars().take(200).collect();
     let why = format!(
-        "{text:?} cannot be copied: it has {} bytes and a value of {value}, but a key may have {} and a value {}",
+        "{text:?} cannot be copied: it has {} bytes and a value of {value_bytes}, but a key may have {} and a \
+         value {}",
         key.len(),
         limits.key,
         limits.value

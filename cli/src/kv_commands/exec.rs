@@ -40,7 +40,7 @@ pub struct Runner {
     due: Option<Time>,
     backoff: Span,
     running: Option<GuardedCommand>,
-    /// The stop signal that was received. This program exits by that signal once the current run has ended.
+    /// The stop signal that was received. Once the current run has ended, that signal terminates this program.
     stopped_by: Option<i32>,
 }
 

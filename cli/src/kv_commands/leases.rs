@@ -34,7 +34,7 @@ pub fn run(connection: &mut Connection, global: &Global, command: &LeaseCommand)
     Ok(Exit::Ok)
 }
 
-/// Creates a lease for a write that follows.
+/// Grants a lease in preparation for a write.
 pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandError> {
     let answer = ask(connection, Operation::Grant { lease: LeaseId::NONE, ttl })
         .map_err(CommandError::into_preparation_error)?;
@@ -44,7 +44,7 @@ pub fn grant(connection: &mut Connection, ttl: Span) -> Result<LeaseId, CommandE
     }
 }
 
-/// Sends a request with one operation. A lease that does not exist is an error.
+/// Sends a request with one operation. Fails if the operation's lease does not exist.
 pub fn ask(connection: &mut Connection, operation: Operation<'_>) -> Result<Answer, CommandError> {
     let request = encode(&[operation]).expect("one operation is a request");
     let answer = connection.ask(check(&request).expect("it was encoded here"), request)?;
@@ -120,14 +120,14 @@ fn refresh(connection: &mut Connection, global: &Global, lease: LeaseId) -> Resu
 fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<Exit, CommandError> {
     signals::stop_service_with(|signal| signals::exit_by(signal))?;
     let mut clock = Clock::default();
-    let mut sent = clock.now();
-    let mut refreshed = Some(refresh(connection, global, lease)?);
+    let mut sent_at = clock.now();
+    let mut refreshed_ttl = Some(refresh(connection, global, lease)?);
     loop {
         let now = clock.now();
         #[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-        std::thread::sleep(until(now, next_refresh(sent, refreshed, now)));
-        sent = clock.now();
-        refreshed = match refresh(connection, global, lease) {
+        std::thread::sleep(until(now, next_refresh(sent_at, refreshed_ttl, now)));
+        sent_at = clock.now();
+        refreshed_ttl = match refresh(connection, global, lease) {
             Ok(ttl) => Some(ttl),
             Err(error) if matches!(error.exit, Exit::NotDone | Exit::Unknown | Exit::Unreachable) => {
                 notice(format_args!("ios: {error}"));
@@ -138,10 +138,10 @@ fn keep(connection: &mut Connection, global: &Global, lease: LeaseId) -> Result<
     }
 }
 
-/// When to refresh a lease again. `refreshed` is the lease's TTL, or `None` if the refresh sent at `sent` has failed.
-/// The TTL is counted from `sent`, because the cluster cannot have restarted it any earlier.
-fn next_refresh(sent: Time, refreshed: Option<Span>, now: Time) -> Time {
-    refreshed.map_or(now + RETRY_DELAY, |ttl| sent + Span(ttl.0 / 3))
+/// When to refresh a lease again. `refreshed_ttl` is `None` if the refresh sent at `sent_at` has failed.
+/// The TTL is counted from `sent_at`, because the cluster cannot have restarted it any earlier.
+fn next_refresh(sent_at: Time, refreshed_ttl: Option<Span>, now: Time) -> Time {
+    refreshed_ttl.map_or(now + RETRY_DELAY, |ttl| sent_at + Span(ttl.0 / 3))
 }
 
 /// Returns the ids of all leases.
@@ -177,9 +177,9 @@ mod tests {
 
     #[test]
     fn failed_refresh_is_retried_promptly() {
-        let (ttl, sent) = (Span::secs(9), Time::ZERO + Span::secs(100));
-        assert_eq!(next_refresh(sent, Some(ttl), sent + Span::secs(2)), sent + Span::secs(3));
-        let failed = sent + Span::secs(5);
-        assert_eq!(next_refresh(sent, None, failed), failed + Span::millis(100));
+        let (ttl, sent_at) = (Span::secs(9), Time::ZERO + Span::secs(100));
+        assert_eq!(next_refresh(sent_at, Some(ttl), sent_at + Span::secs(2)), sent_at + Span::secs(3));
+        let failed_at = sent_at + Span::secs(5);
+        assert_eq!(next_refresh(sent_at, None, failed_at), failed_at + Span::millis(100));
     }
 }

@@ -1,4 +1,4 @@
-//! Commands about ranges of keys: `ios ls`, and `ios get`, `count` and `delete` with `--prefix`.
+//! Commands on ranges of keys: `ios ls`, and `ios get`, `count` and `delete` with `--prefix`.
 //!
 //! A reply has a bounded size, so these commands paginate, and read all pages at the same revision.
 
@@ -16,7 +16,7 @@ use iosdb_core::{Revision, service::Access};
 use iosdb_store::{Found, Keys, Operation, OperationReply, Pair, Part, Range, encode, next_page};
 use serde_json::{Map, Value};
 
-/// Maximum number of keys in one delete request. The help of `ios delete` names this number.
+/// Maximum number of keys in one delete request. The help text of `ios delete` quotes this number.
 pub(super) const DELETE_BATCH: u32 = 1000;
 
 /// Reads a range of keys page by page.
@@ -40,7 +40,7 @@ impl Pages {
         Ok(Self { next: Some(request), revision })
     }
 
-    /// Reads the next page. None after the last one.
+    /// Reads the next page, or returns `None` after the last one.
     pub(super) fn next(&mut self, connection: &mut Connection) -> Result<Option<Bytes>, CommandError> {
         let Some(request) = self.next.take() else { return Ok(None) };
         let answer = connection.ask(Access::Read, request.clone())?;

@@ -1,4 +1,4 @@
-//! What each answer prints, in every format.
+//! Tests how each answer is printed, in every format.
 
 use super::*;
 use arguments::{Prefix, Selection};
@@ -42,7 +42,7 @@ fn check_list(format: Format, keys_only: bool, expected: Expect) {
     let pages = [(&b""[..], 1), (b"b", 9)].map(|(from, limit)| {
         let range = Range { limit, part, ..Range::new(Keys::From(from)) };
         let answer = reply(&encode(&[Operation::Range(range)]).unwrap());
-        let OperationReply::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("a list is asked for") };
+        let OperationReply::Found(found) = outcome_of(&answer.reply).unwrap() else { panic!("expected a list") };
         listing.page(found.pairs.items())
     });
     expected.assert_eq(&text(&[pages.concat(), listing.end(false, Revision(3))].concat()));
@@ -317,8 +317,8 @@ fn delete_continues_and_counts_after_lost_results() {
     let mut store = Store::default();
     let mut execute = |operation: Operation<'_>| {
         let (mut reply, mut brief) = (Vec::new(), Vec::new());
-        let at = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
-        store.apply(&at, &encode(&[operation]).unwrap(), &mut reply);
+        let applied = Applied { index: Index(1), position: 0, log_time: Time::ZERO, caller: Default::default() };
+        store.apply(&applied, &encode(&[operation]).unwrap(), &mut reply);
         store.abridge(&reply, &mut brief);
         (reply, brief)
     };
@@ -331,6 +331,6 @@ fn delete_continues_and_counts_after_lost_results() {
     assert_eq!(lists::deleted_in(&reply), Ok((1000, true)));
     assert_eq!(lists::deleted_in(&brief), Ok((1000, true)));
     let (reply, _) = execute(delete);
-    assert!(reply.len() <= BRIEF_MAX, "the cluster keeps the last reply as it is");
+    assert!(reply.len() <= BRIEF_MAX, "the cluster keeps the last reply unabridged");
     assert_eq!(lists::deleted_in(&reply), Ok((1, false)));
 }

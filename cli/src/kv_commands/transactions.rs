@@ -19,7 +19,7 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
     }
     let answer = connection.ask(access, request.clone())?;
     let outcomes = outcomes_of(&answer.reply)?;
-    let exit = if outcomes.iter().all(holds) { Exit::Ok } else { Exit::False };
+    let exit = if outcomes.iter().all(conditions_held) { Exit::Ok } else { Exit::False };
     if global.output == Some(Format::Json) {
         if iosdb_store::is_truncated(List::new(&request), &outcomes) {
             let why = "the results do not fit into one reply; read fewer keys in one transaction, or add --limit";
@@ -39,7 +39,7 @@ pub fn run(connection: &mut Connection, global: &Global, input_line: &str) -> Re
 }
 
 /// Whether the conditions of a transaction held. True for other operations, which have no conditions.
-fn holds(outcome: &OperationReply<'_>) -> bool {
+fn conditions_held(outcome: &OperationReply<'_>) -> bool {
     !matches!(outcome, OperationReply::Branch { held: false, .. })
 }
 
@@ -48,20 +48,20 @@ pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
     match outcome {
         OperationReply::Found(found) => json!({
             "count": found.count,
-            "pairs": found.pairs.items().map(pair).collect::<Vec<_>>(),
+            "pairs": found.pairs.items().map(pair_to_json).collect::<Vec<_>>(),
             "more": found.more,
         }),
         OperationReply::Written { .. } => json!({"written": true}),
         OperationReply::Deleted(found) => json!({"deleted": found.count}),
         OperationReply::Number(number) => json!({"value": number}),
-        OperationReply::Named(key) => bytes("created_key", key),
+        OperationReply::Named(key) => bytes_object("created_key", key),
         OperationReply::Branch { held, outcomes } => {
             json!({"held": held, "results": outcomes.iter().map(result).collect::<Vec<_>>()})
         }
         OperationReply::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),
         OperationReply::Refreshed(ttls) => json!({"ttls_ns": ttls.items().map(|ttl| ttl.0).collect::<Vec<_>>()}),
         OperationReply::Lease { lease, ttl, left, keys } => {
-            let keys: Vec<Value> = keys.items().map(|key| bytes("key", key)).collect();
+            let keys: Vec<Value> = keys.items().map(|key| bytes_object("key", key)).collect();
             json!({"lease": lease.to_string(), "ttl_ns": ttl.0, "left_ns": left.0, "keys": keys})
         }
         OperationReply::Leases { leases, more } => {
@@ -71,7 +71,7 @@ pub(super) fn result(outcome: &OperationReply<'_>) -> Value {
     }
 }
 
-fn pair(pair: Pair<'_>) -> Value {
+fn pair_to_json(pair: Pair<'_>) -> Value {
     let mut object = Map::new();
     insert_bytes(&mut object, "key", pair.key);
     insert_bytes(&mut object, "value", pair.value);
@@ -80,7 +80,7 @@ fn pair(pair: Pair<'_>) -> Value {
 }
 
 /// A JSON object with one field that holds `bytes`, as text or in hexadecimal.
-fn bytes(name: &str, bytes: &[u8]) -> Value {
+fn bytes_object(name: &str, bytes: &[u8]) -> Value {
     let mut object = Map::new();
     insert_bytes(&mut object, name, bytes);
     Value::Object(object)

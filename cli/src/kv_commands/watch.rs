@@ -15,7 +15,7 @@ use iosdb_store::{Event, Keys, List, Operation, Pair, Watch, encode};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
-/// Watches until an error or a signal ends it.
+/// Runs the watch until an error or a signal ends it.
 pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) -> Result<Exit, CommandError> {
     let mut end = Vec::new();
     let keys = match (&arguments.key, &arguments.prefix) {
@@ -30,17 +30,17 @@ pub fn run(connection: &mut Connection, global: &Global, arguments: &Arguments) 
     signals::exit_on_stop()?;
     let from = match from {
         Some(revision) => check_ports(&endpoints(global)?).map(|()| revision)?,
-        None => latest(connection, keys)?.next(),
+        None => latest_revision(connection, keys)?.next(),
     };
-    begin(connection, Watch { previous: global.output == Some(Format::Json), ..Watch::new(keys) }, from);
+    start_watch(connection, Watch { previous: global.output == Some(Format::Json), ..Watch::new(keys) }, from);
     let mut printer = Printer { format: global.output.unwrap_or(Format::Simple), widths: None };
     loop {
-        match next(connection, None)? {
+        match next_events(connection, None)? {
             Ok(payload) => match &decode(&payload)?[..] {
                 [] => {}
                 events => data(&printer.print(events))?,
             },
-            Err(refusal) => return Err(refused(from, &refusal)),
+            Err(refusal) => return Err(refusal_error(from, &refusal)),
         }
     }
 }
@@ -55,39 +55,39 @@ fn run_command(
     command: &OsStr,
 ) -> Result<Exit, CommandError> {
     let key = if let Keys::One(key) = keys { key } else { b"" };
-    let revision = latest(connection, keys)?;
+    let revision = latest_revision(connection, keys)?;
     let mut runner = Runner::new(global, command, connection)?;
     let from = from.unwrap_or(revision.next());
     runner.trigger("start", key, revision);
-    begin(connection, Watch::new(keys), from);
+    start_watch(connection, Watch::new(keys), from);
     loop {
         let timeout = runner.poll()?;
-        match next(connection, timeout)? {
+        match next_events(connection, timeout)? {
             Ok(payload) => {
                 if let Some(event) = decode(&payload)?.last() {
-                    runner.trigger(name(event.deleted), event.pair.key, event.revision);
+                    runner.trigger(event_name(event.deleted), event.pair.key, event.revision);
                 }
             }
             // The command needs only the latest state, so missed changes do no harm. If the latest revision cannot be
             // read, the oldest retained one serves as a lower bound.
             Err(Refusal::Compacted { oldest }) => {
                 notice("changes were missed, because they are compacted; the command runs as at the start");
-                let revision = latest(connection, keys).unwrap_or(oldest);
+                let revision = latest_revision(connection, keys).unwrap_or(oldest);
                 runner.trigger("start", key, revision);
-                begin(connection, Watch::new(keys), revision.next());
+                start_watch(connection, Watch::new(keys), revision.next());
             }
-            Err(refusal) => return Err(refused(from, &refusal)),
+            Err(refusal) => return Err(refusal_error(from, &refusal)),
         }
     }
 }
 
-fn begin(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
+fn start_watch(connection: &mut Connection, watch: Watch<'_>, from: Revision) {
     connection.client.watch(watch.to_bytes(), from);
     notice(format_args!("watching from revision {from}"));
 }
 
-/// Waits for encoded events. Returns no events if the timeout expires or the client's waker is used.
-fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, CommandError> {
+/// Waits for encoded events. Returns an empty payload if the timeout expires or the client is woken.
+fn next_events(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Bytes, Refusal>, CommandError> {
     let client = &mut connection.client;
     let mut event = client.next_watch_event();
     if event.is_none() {
@@ -106,7 +106,8 @@ fn next(connection: &mut Connection, timeout: Option<Span>) -> Result<Result<Byt
             // If the cluster was replaced, the watch would wait forever. A read tests whether the original cluster
             // still answers at another address.
             if connection.client.seems_replaced()
-                && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) = latest(connection, Keys::ALL)
+                && let Err(error @ CommandError { exit: Exit::Unreachable, .. }) =
+                    latest_revision(connection, Keys::ALL)
             {
                 return Err(error);
             }
@@ -120,12 +121,12 @@ fn decode(payload: &[u8]) -> Result<Vec<Event<'_>>, CommandError> {
     events.ok_or_else(|| CommandError::new(Exit::Error, "invalid answer: not a list of events"))
 }
 
-fn refused(from: Revision, refusal: &Refusal) -> CommandError {
+fn refusal_error(from: Revision, refusal: &Refusal) -> CommandError {
     CommandError::new(Exit::NotDone, format!("cannot watch from revision {from}: {refusal}"))
 }
 
 /// The current revision. A watch that starts right after this revision misses no later change.
-fn latest(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, CommandError> {
+fn latest_revision(connection: &mut Connection, keys: Keys<'_>) -> Result<Revision, CommandError> {
     let request =
         encode(&[Operation::get(keys.first())]).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(connection.ask(Access::Read, request)?.revision)
@@ -145,7 +146,7 @@ impl Printer {
             Format::Table | Format::Wide => {
                 let heading = self.widths.is_none().then(|| ["REVISION", "EVENT", "KEY", "VALUE"].map(str::to_owned));
                 let rows = events.iter().map(|Event { revision, pair, deleted, .. }| {
-                    [revision.to_string(), name(*deleted).to_owned(), text(pair.key), text(pair.value)]
+                    [revision.to_string(), event_name(*deleted).to_owned(), text(pair.key), text(pair.value)]
                 });
                 let rows: Vec<Vec<String>> = heading.into_iter().chain(rows).map(Vec::from).collect();
                 aligned(self.widths.get_or_insert([0; 4]), &rows).into_bytes()
@@ -154,20 +155,20 @@ impl Printer {
     }
 }
 
-fn name(deleted: bool) -> &'static str {
+fn event_name(deleted: bool) -> &'static str {
     if deleted { "delete" } else { "put" }
 }
 
 fn line(Event { revision, pair, deleted, .. }: &Event<'_>) -> Vec<u8> {
-    let begin = format!("{revision} {} ", name(*deleted));
+    let prefix = format!("{revision} {} ", event_name(*deleted));
     let (key, value) = (field(pair.key), field(pair.value));
     let value: &[&[u8]] = if *deleted { &[] } else { &[b", ", &value] };
-    [&[begin.as_bytes(), &key], value, &[b"\n"]].concat().concat()
+    [&[prefix.as_bytes(), &key], value, &[b"\n"]].concat().concat()
 }
 
 fn json(Event { revision, pair, deleted, previous }: &Event<'_>) -> Value {
     let mut object = Map::new();
-    object.insert("event".to_owned(), name(*deleted).into());
+    object.insert("event".to_owned(), event_name(*deleted).into());
     object.insert("revision".to_owned(), revision.0.into());
     insert_bytes(&mut object, "key", pair.key);
     if !deleted {

@@ -13,7 +13,7 @@ use iosdb_server::{DirectoryError, ServerError};
 /// The timeout per member while searching for a member that is running.
 const STATUS_TIMEOUT: Span = Span::millis(250);
 
-/// The data that is left in a member's directory.
+/// What is left in a member's data directory.
 #[derive(Clone, Copy)]
 enum Leftovers {
     Nothing,
@@ -22,7 +22,7 @@ enum Leftovers {
     Files,
 }
 
-/// Lines to append to the error of a member that does not start, if a new disk would help.
+/// Lines to append to the error of a member that fails to start, if a new disk would help.
 pub fn after_start(error: &ServerError, file: &ClusterFile, command: &ServeCommand<'_>) -> Option<String> {
     let leftovers = match error {
         ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,

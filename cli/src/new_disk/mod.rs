@@ -122,22 +122,23 @@ impl NewDisk {
         loop {
             pause(POLL_INTERVAL);
             // The member does not answer while it is busy or stopping. The next iteration retries.
-            let Ok(own) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
-            match own.role {
+            let Ok(own_status) = ask_status(self.address.as_str(), self.global.timeout) else { continue };
+            match own_status.role {
                 Role::Opening | Role::Bootstrapping | Role::Stopping => continue,
                 Role::Learner => {}
                 _ => break,
             }
             let result = match self.wait {
-                _ if !own.members.contains(&self.id) => {
+                _ if !own_status.members.contains(&self.id) => {
                     Err(format!("{} is not a member; `ios member add {}` adds it", self.id, self.id.0))
                 }
                 VoteCondition::Operator => continue,
                 VoteCondition::CaughtUp => self.ask_for_vote(),
                 VoteCondition::Silence(timeout) => {
-                    let waited =
-                        self.observe(&own).and_then(|observation| silence.check(observation, clock.now(), timeout));
-                    waited.and_then(|()| self.ask_for_vote())
+                    let silence_check = self
+                        .observe(&own_status)
+                        .and_then(|observation| silence.check(observation, clock.now(), timeout));
+                    silence_check.and_then(|()| self.ask_for_vote())
                 }
             };
             if let Err(why) = result {
@@ -150,20 +151,20 @@ impl NewDisk {
     }
 
     fn ask_for_vote(&self) -> Result<(), String> {
-        let wanted = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
-        let changed = edit(&self.global, &wanted, false).map_err(|error| error.message)?;
-        tracing::info!("{}", describe(&wanted, &changed).concat());
+        let replacement = Edit { replace: NodeSet::only(self.id), ..Edit::default() };
+        let changed = edit(&self.global, &replacement, false).map_err(|error| error.message)?;
+        tracing::info!("{}", describe(&replacement, &changed).concat());
         Ok(())
     }
 
     /// Asks the other members whether the old disk is connected to them.
-    fn observe(&self, own: &Status) -> Result<Observation, String> {
+    fn observe(&self, own_status: &Status) -> Result<Observation, String> {
         let members = ask_all(&self.global).map_err(|error| error.message)?;
-        let mut answering = self.global.clone();
-        answering.endpoints = vec![self.address.clone()];
-        let draft = in_force(&answering).map_err(|error| error.message)?.draft;
+        let mut this_member_only = self.global.clone();
+        this_member_only.endpoints = vec![self.address.clone()];
+        let draft = in_force(&this_member_only).map_err(|error| error.message)?.draft;
         let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
-        Ok(Observation::of(own, statuses(&members), configuration.quorums()))
+        Ok(Observation::of(own_status, statuses(&members), configuration.quorums()))
     }
 }
 

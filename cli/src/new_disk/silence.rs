@@ -36,8 +36,8 @@ impl Observation {
                 voters.insert(other.node);
             }
         }
-        let suffices = quorums.has_phase1_quorum(voters) && quorums.has_phase2_quorum(voters);
-        if suffices { Self::Silent } else { Self::NoQuorum }
+        let has_quorums = quorums.has_phase1_quorum(voters) && quorums.has_phase2_quorum(voters);
+        if has_quorums { Self::Silent } else { Self::NoQuorum }
     }
 }
 
@@ -51,15 +51,15 @@ impl Silence {
     /// Records an observation. Succeeds once the silence has lasted for `timeout`. Until then, the error gives the
     /// reason to keep waiting.
     pub fn check(&mut self, observation: Observation, now: Time, timeout: Span) -> Result<(), String> {
-        let unbroken = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
+        let series = self.observed.take().filter(|(_, latest)| now.since(*latest) <= GAP_MAX);
         match observation {
             Observation::ConnectedTo(other) => Err(format!("the old disk is connected to {other}")),
             Observation::NoQuorum => Err("no quorum of the other members answers; see `ios doctor`".to_owned()),
             Observation::Silent => {
-                let first = unbroken.map_or(now, |(first, _)| first);
+                let first = series.map_or(now, |(first, _)| first);
                 self.observed = Some((first, now));
-                let waits = || format!("the old disk must stay silent for {timeout} from now on (`replace_after`)");
-                if now.since(first) >= timeout { Ok(()) } else { Err(waits()) }
+                let reason = || format!("the old disk must stay silent for {timeout} from now on (`replace_after`)");
+                if now.since(first) >= timeout { Ok(()) } else { Err(reason()) }
             }
         }
     }
@@ -73,7 +73,7 @@ mod tests {
 
     /// Makes one observation at each of `seconds`, and returns the first second at which the silence has lasted a
     /// minute.
-    fn complete_at(seconds: impl IntoIterator<Item = u64>, observation: impl Fn(u64) -> Observation) -> Option<u64> {
+    fn expires_at(seconds: impl IntoIterator<Item = u64>, observation: impl Fn(u64) -> Observation) -> Option<u64> {
         let mut silence = Silence::default();
         seconds
             .into_iter()
@@ -82,11 +82,11 @@ mod tests {
 
     #[test]
     fn observation_gap_resets_the_silence_timer() {
-        assert_eq!(complete_at(5..200, |_| Silent), Some(65));
+        assert_eq!(expires_at(5..200, |_| Silent), Some(65));
         for interruption in [ConnectedTo(NodeId(0)), NoQuorum] {
-            assert_eq!(complete_at(0..200, |at| if at == 59 { interruption } else { Silent }), Some(120));
+            assert_eq!(expires_at(0..200, |at| if at == 59 { interruption } else { Silent }), Some(120));
         }
-        assert_eq!(complete_at((0..10).chain(100..200), |_| Silent), Some(160));
+        assert_eq!(expires_at((0..10).chain(100..200), |_| Silent), Some(160));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use iosdb_core::{Configuration, NodeSet, message::Storage};
 /// both a phase 1 and a phase 2 quorum.
 pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding> {
     let has_lost_disk =
-        |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|at| at.is_blank);
+        |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
     let gone: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // A member whose directory is gone might hold the only copy of its data in memory, so it must not be stopped.
     let is_in_memory = |member: &PolledMember| {
@@ -26,8 +26,8 @@ pub fn lost_quorum(global: &Global, members: &[PolledMember]) -> Option<Finding>
     let configuration = Configuration::new(in_force(global).ok()?.draft).ok()?;
     let quorums = configuration.quorums();
     let others = quorums.members().difference(gone);
-    let is_lost = !quorums.has_phase1_quorum(others) || !quorums.has_phase2_quorum(others);
-    is_lost.then(|| recover_from_others(gone, members))
+    let is_quorum_lost = !quorums.has_phase1_quorum(others) || !quorums.has_phase2_quorum(others);
+    is_quorum_lost.then(|| recover_from_others(gone, members))
 }
 
 /// The commands that make a new cluster from the disks of the members that still answer.
@@ -42,9 +42,9 @@ fn recover_from_others(gone: NodeSet, members: &[PolledMember]) -> Finding {
     };
     let mut commands: Vec<String> = survivors.iter().zip(&disks).map(seal).collect();
     commands.push(format!("{program} recover build {} --to recovered.ios --config {config}", disks.join(" ")));
-    let elsewhere: Vec<&str> =
+    let remote_machines: Vec<&str> =
         survivors.iter().filter(|start| !start.is_here).map(|start| start.launch.machine.as_str()).collect();
-    let copied = match elsewhere.join(", ").as_str() {
+    let copy_advice = match remote_machines.join(", ").as_str() {
         "" => String::new(),
         machines => format!(" Seal those of {machines} there, and copy them to one machine for the last command."),
     };
@@ -54,7 +54,7 @@ fn recover_from_others(gone: NodeSet, members: &[PolledMember]) -> Finding {
         is_current: true,
         description: format!("nothing is committed: the data of {} is gone, and the others are no quorum", names(gone)),
         next_step: format!(
-            "if that data cannot be brought back, make a new cluster from the disks that are left.{copied} Each \
+            "if that data cannot be brought back, make a new cluster from the disks that are left.{copy_advice} Each \
              command says what comes next"
         ),
         commands,

@@ -1,8 +1,8 @@
 //! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
 //!
-//! There are three steps: `seal` on every machine whose disk is left, `build` with all these disks, and `ios restore`
+//! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
 //! for every member of the new cluster. Each command prints the next one. `build` writes a backup instead of a data
-//! directory, so that `ios restore` is the only way to create a cluster from a state, whatever its number of members.
+//! directory, so that `ios restore` is the only way to create a cluster from existing data, for any number of members.
 //! [`iosdb_core::recover`] determines whether any acknowledged write is lost, and up to which index the log is known
 //! for certain.
 
@@ -55,7 +55,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         let message = format!("{node} has never been part of a running cluster, so its disk holds nothing");
         return Err(CommandError::new(Exit::Usage, message));
     };
-    check_listed(global, &identity)?;
+    ensure_members_listed(global, &identity)?;
     if let Some(leader) = leader_of(&members::ask_all(global)?, cluster) {
         let message = format!(
             "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
@@ -75,7 +75,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
 
 /// Checks that the configuration file lists all members that a disk knows of. Otherwise a member could still be running
 /// without being noticed.
-fn check_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
+fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let Some(entered) = identity.entered.as_ref().filter(|_| global.endpoints.is_empty()) else { return Ok(()) };
     let file = connection::file(global)?;
     let unlisted: NodeSet = entered.draft.members.iter().copied().filter(|id| file.member(*id).is_none()).collect();
@@ -134,24 +134,24 @@ impl Disks {
         for path in paths {
             let mut directory = open(path)?;
             let genesis = directory.genesis(&config.configuration);
-            let remains = SurvivingDisk::read(&genesis, &config.options, empty_store(&config), &mut directory);
-            let remains = remains.map_err(|error| {
+            let disk = SurvivingDisk::read(&genesis, &config.options, empty_store(&config), &mut directory);
+            let disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });
                 if global.config.is_none() {
                     error.message += ". Name the configuration file of the cluster with --config";
                 }
                 error
             })?;
-            check_listed(global, &remains.identity)?;
-            let written = remains.written.or_else(|| directory.last_written().filter(|_| !remains.is_sealed));
-            rows.push(row(path, &remains, written));
+            ensure_members_listed(global, &disk.identity)?;
+            let written = disk.written.or_else(|| directory.last_written().filter(|_| !disk.is_sealed));
+            rows.push(row(path, &disk, written));
             objects.push(json!({
-                "id": remains.identity.node.0, "sealed": remains.is_sealed, "committed": remains.commit_index().0,
-                "last": remains.last().0, "written": written.map(utc), "directory": path.display().to_string(),
+                "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
+                "last": disk.last().0, "written": written.map(utc), "directory": path.display().to_string(),
             }));
-            nodes.push(remains.identity.node);
+            nodes.push(disk.identity.node);
             last_written = last_written.max(written);
-            recovery.add(remains).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+            recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
         while recovery.execute_next().is_some() {}
         let (missing, is_whole) = (recovery.missing(), recovery.is_whole());
@@ -174,25 +174,25 @@ impl Disks {
             return "nothing acknowledged is missing: each quorum that can have stored a write has one of these disks"
                 .to_owned();
         }
-        let certain = self.recovery.state().map_or(0, |state| state.applied().0);
+        let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
         let why = match names(self.missing).as_str() {
             "" => "these disks are damaged".to_owned(),
             missing => format!("the disks of {missing} are not here"),
         };
-        let written = self.written.map(|at| format!(", and writes after {} are lost", utc(at))).unwrap_or_default();
+        let lost_writes = self.written.map(|at| format!(", and writes after {} are lost", utc(at))).unwrap_or_default();
         format!(
             "acknowledged writes may be missing, because {why}. If you can still read a disk, add it\neverything up to \
-             index {certain} is certain{written}"
+             index {certain_index} is certain{lost_writes}"
         )
     }
 }
 
-fn row(path: &Path, remains: &SurvivingDisk<Store>, written: Option<u64>) -> Vec<String> {
+fn row(path: &Path, disk: &SurvivingDisk<Store>, written: Option<u64>) -> Vec<String> {
     vec![
-        remains.identity.node.to_string(),
-        if remains.is_sealed { "yes" } else { "no" }.to_owned(),
-        remains.commit_index().to_string(),
-        remains.last().to_string(),
+        disk.identity.node.to_string(),
+        if disk.is_sealed { "yes" } else { "no" }.to_owned(),
+        disk.commit_index().to_string(),
+        disk.last().to_string(),
         written.map_or("-".to_owned(), utc),
         path.display().to_string(),
     ]
@@ -218,13 +218,13 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         if !accept_loss || !disks.missing.difference(dead).is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing));
         }
-        check_dead(global, disks.cluster)?;
+        ensure_cluster_is_down(global, disks.cluster)?;
         disks.recovery.give_up(dead);
         while disks.recovery.execute_next().is_some() {}
         // Replaying more of the log can reach a later epoch, which has other voters whose disks are missing too.
-        let further = disks.recovery.missing();
-        if !further.is_empty() {
-            return Err(data_loss_error(global, arguments, disks.missing.union(further)));
+        let also_missing = disks.recovery.missing();
+        if !also_missing.is_empty() {
+            return Err(data_loss_error(global, arguments, disks.missing.union(also_missing)));
         }
     }
     let (mut state, history) = disks.recovery.finish().map_err(|error| {
@@ -260,7 +260,7 @@ fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: Nod
 }
 
 /// Fails if a member of the old cluster might still be running.
-fn check_dead(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
+fn ensure_cluster_is_down(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
     for member in members::ask_all(global)? {
         let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));
         // A hung member accepts connections without answering, so that counts as running too.

@@ -39,18 +39,18 @@ impl LineHelper {
 
     /// The completions of the word `partial`. `before` holds the earlier words of the same command.
     fn candidates(&self, before: &[String], partial: &str) -> BTreeSet<String> {
-        let among =
+        let matching =
             |names: Vec<&str>| names.into_iter().filter(|name| name.starts_with(partial)).map(Into::into).collect();
         let Self { root, connection, .. } = self;
         let mut words = before.iter().skip_while(|word| ["help", "ios"].contains(&word.as_str())).peekable();
         let Some(first) = words.next().map(|word| word.to_lowercase()) else {
-            return among(subcommands(root).chain(self.verbs.iter().copied()).collect());
+            return matching(subcommands(root).chain(self.verbs.iter().copied()).collect());
         };
         let Some(mut command) = root.find_subcommand(if first == "update" { "put" } else { &first }) else {
             return BTreeSet::new();
         };
-        while let Some(inner) = words.peek().and_then(|word| command.find_subcommand(word)) {
-            (command, _) = (inner, words.next());
+        while let Some(subcommand) = words.peek().and_then(|word| command.find_subcommand(word)) {
+            (command, _) = (subcommand, words.next());
         }
         if partial.starts_with("--") {
             let options = command.get_arguments().filter_map(|option| Some(format!("--{}", option.get_long()?)));
@@ -58,7 +58,7 @@ impl LineHelper {
         }
         match is_key_next(command, words) {
             true => keys(&mut connection.borrow_mut(), partial),
-            false => among(subcommands(command).collect()),
+            false => matching(subcommands(command).collect()),
         }
     }
 }
@@ -91,8 +91,8 @@ fn is_key_next<'w>(command: &Command, mut words: impl Iterator<Item = &'w String
     arguments.next().is_some_and(is_key)
 }
 
-/// The keys that begin with `partial`, each cut after its next slash and quoted as the user would type it. Keys that
-/// cannot be typed are omitted. Empty if the cluster does not answer.
+/// The keys that begin with `partial`, each truncated after the first slash that follows `partial`, and quoted as the
+/// user would type it. Keys that cannot be typed are omitted. Empty if the cluster does not answer.
 fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     let (mut candidates, mut from) = (BTreeSet::new(), Vec::new());
     for _ in 0..REQUESTS_MAX {
@@ -100,7 +100,7 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
         for key in &keys {
             let slash = key.iter().skip(partial.len()).position(|byte| *byte == b'/');
             let name = slash.map_or(&key[..], |slash| &key[..=partial.len() + slash]);
-            candidates.extend(typed(name, slash.is_none()));
+            candidates.extend(as_typed(name, slash.is_none()));
             // `0` is the byte after the slash, so the next page starts after the whole folder.
             from = if slash.is_some() { [&name[..name.len() - 1], b"0"].concat() } else { [name, b"\0"].concat() };
         }
@@ -114,7 +114,7 @@ fn keys(connection: &mut Connection, partial: &str) -> BTreeSet<String> {
     // The editor inserts the common prefix of all candidates, but keys that were not fetched might not share that
     // prefix. Adding `partial` itself as a candidate prevents the insertion.
     if !candidates.is_empty() {
-        candidates.extend(if partial.is_empty() { Some(String::new()) } else { typed(partial.as_bytes(), false) });
+        candidates.extend(if partial.is_empty() { Some(String::new()) } else { as_typed(partial.as_bytes(), false) });
     }
     candidates
 }
@@ -130,7 +130,7 @@ fn page(connection: &mut Connection, prefix: &[u8], from: &[u8]) -> Option<(Vec<
 }
 
 /// A key as the user would type it, quoted if necessary. For a partial key, the closing quote is omitted.
-fn typed(key: &[u8], is_whole: bool) -> Option<String> {
+fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
     let key = str::from_utf8(key).ok().filter(|key| !key.contains(is_unprintable))?;
     let is_plain = !key.starts_with(['"', '\'', '-']) && !key.contains(|c: char| c.is_whitespace() || c == ';');
     if is_plain && !["", "else", "end"].contains(&key) {
@@ -194,11 +194,11 @@ mod tests {
     #[test]
     fn a_completed_key_is_read_back_as_that_key() {
         for key in ["a/b", "two words", "\"quoted\" \\", "'", "--prefix", "a;", "a;get", "end", "", "\u{e9}\u{a0}"] {
-            let line = format!("get {}", typed(key.as_bytes(), true).unwrap());
+            let line = format!("get {}", as_typed(key.as_bytes(), true).unwrap());
             assert_eq!(words(&line).unwrap()[1], key.as_bytes(), "{line}");
             assert_eq!(split(&format!("put a 1; {line}")), (vec!["get".to_owned()], 13, key.to_owned()), "{line}");
         }
-        assert_eq!((typed(b"\x1b[2J", true), typed(b"\xff", true)), (None, None));
+        assert_eq!((as_typed(b"\x1b[2J", true), as_typed(b"\xff", true)), (None, None));
     }
 
     #[test]

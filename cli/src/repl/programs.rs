@@ -48,11 +48,11 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let first = first.to_lowercase();
     // The store's parser would treat the option in `delete --all` as a key. `update` is exempt: it treats all words as
     // data, as it did in the Go prototype.
-    let is_foreign = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
-    let foreign: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_foreign(word)).map(str::as_bytes).collect();
+    let is_cli_option = |word: &str| word.starts_with("--") && !text::is_option(first.as_bytes(), word.as_bytes());
+    let cli_options: BTreeSet<&[u8]> = rest.split(' ').filter(|word| is_cli_option(word)).map(str::as_bytes).collect();
     // A `--word` inside quotes is only part of a longer argument, so it is not an option.
-    let is_whole = |words: Vec<Vec<u8>>| words.iter().any(|word| foreign.contains(&word[..]));
-    let has_option = first != "update" && !foreign.is_empty() && text::words(line).is_ok_and(is_whole);
+    let contains_option = |words: Vec<Vec<u8>>| words.iter().any(|word| cli_options.contains(&word[..]));
+    let has_option = first != "update" && !cli_options.is_empty() && text::words(line).is_ok_and(contains_option);
     if is_request && !has_option {
         return None;
     }
@@ -60,9 +60,9 @@ pub fn read(line: &str, is_request: bool) -> Option<ParsedLine> {
     let name = root.find_subcommand(&first).map(clap::Command::get_name);
     let is_verb = first == "if" || VERBS.iter().any(|verb| verb.name == name.unwrap_or(&first));
     if !is_verb && name.is_none() && !spellings::is_listed(first.as_bytes()) && !first.starts_with('-') {
-        let near =
+        let suggestion =
             closest_name(&first, subcommands(&root)).map_or(String::new(), |near| format!("did you mean {near}? "));
-        let why = InvalidCommand(format!("there is no {first:?}; {near}`help` lists the commands"));
+        let why = InvalidCommand(format!("there is no {first:?}; {suggestion}`help` lists the commands"));
         // In a line with several commands, the store's own error says where the mistake is.
         return (!is_request && !line.contains(';')).then(|| ParsedLine::Invalid(why.to_string()));
     }
@@ -128,7 +128,7 @@ impl Program {
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
         let mut command = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
-        command.args(self.inherited(global)).args(&self.words).stdin(Stdio::null());
+        command.args(self.inherited_options(global)).args(&self.words).stdin(Stdio::null());
         interrupts.exits_client.store(false, Ordering::Release);
         let status = command.status();
         interrupts.exits_client.store(true, Ordering::Release);
@@ -136,8 +136,8 @@ impl Program {
     }
 
     /// The global options of the interactive client that the line does not set itself.
-    fn inherited(&self, global: &Global) -> Vec<OsString> {
-        let sets = |names: &[&str]| {
+    fn inherited_options(&self, global: &Global) -> Vec<OsString> {
+        let line_sets = |names: &[&str]| {
             let mut options = self.words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
             options.any(|word| names.contains(&word.split('=').next().unwrap_or_default()))
         };
@@ -152,7 +152,7 @@ impl Program {
             (&["--before-force"], global.before_force.map(|attempts| attempts.to_string().into())),
             (&["--log", "--debug"], global.log.clone().map(Into::into)),
         ];
-        let unset = all.into_iter().filter(|(names, _)| !sets(names));
+        let unset = all.into_iter().filter(|(names, _)| !line_sets(names));
         unset.filter_map(|(names, value)| Some([names[0].into(), value?])).flatten().collect()
     }
 }

@@ -1,4 +1,4 @@
-//! Addresses and ids are validated before they are accepted, and errors name the true cause without a timeout.
+//! Addresses and ids are validated before they are accepted, and errors report the real cause instead of timing out.
 
 use crate::{
     bad_input::check_refusal,
@@ -51,11 +51,11 @@ fn wrong_port_is_reported_before_the_timeout() {
             &["member", "ls"],
             &["cluster", "show"],
         ] {
-            let begun = Instant::now();
+            let started = Instant::now();
             let (code, text) =
                 code_and_text(cluster.command(&["--endpoints", &endpoint, "--timeout", "30s"]).args(command));
             assert!(code == 6 && text.contains(cause) && !text.contains("stop it"), "{command:?}: {code}: {text}");
-            assert!(begun.elapsed() < TIMEOUT, "{command:?}");
+            assert!(started.elapsed() < TIMEOUT, "{command:?}");
         }
         let both = format!("{endpoint},{}", cluster.client_address(0));
         let (_, text) = code_and_text(&mut cluster.command(&["status", "--endpoints", &both]));
@@ -104,11 +104,11 @@ fn member_is_not_added_with_an_unreachable_address() {
     let mut cluster = Cluster::start(2, "");
     cluster.ios(&["health", "--wait"]);
     let new = cluster.add_machine();
-    let (listens, wrong) = (cluster.client_address(new).to_string(), format!("{}:7200", own_address()));
-    cluster.edit_config(|text| text.replace(&listens, &wrong));
-    cluster.start_new_disk(new, &["--listen-client", &listens]);
+    let (actual, advertised) = (cluster.client_address(new).to_string(), format!("{}:7200", own_address()));
+    cluster.edit_config(|text| text.replace(&actual, &advertised));
+    cluster.start_new_disk(new, &["--listen-client", &actual]);
     eventually("the disk has joined", || cluster.log(new).contains("joined the cluster"));
     assert!(!cluster.log(new).contains("is bootstrapped"), "{}", cluster.log(new));
     let mut add = cluster.command(&["member", "add", "2", "--timeout", "15s"]);
-    check_refusal(&mut add, 4, &[&wrong, "nothing listens there"]);
+    check_refusal(&mut add, 4, &[&advertised, "nothing listens there"]);
 }

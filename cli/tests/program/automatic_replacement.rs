@@ -17,7 +17,7 @@ use std::{
 };
 
 const AUTO: &str = "[node]\nreplace = \"auto\"\n";
-const SOON: &str = "export IOS_NODE_REPLACE_AFTER=2s";
+const REPLACE_AFTER_2S: &str = "export IOS_NODE_REPLACE_AFTER=2s";
 
 fn await_log(cluster: &Cluster, id: u8, words: &str) {
     eventually(&format!("n{id} logs \"{words}\""), || cluster.log(id).contains(words));
@@ -28,10 +28,10 @@ fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     let mut cluster = Cluster::start(3, &format!("{AUTO}replace_after = \"3s\"\n"));
     cluster.ios(&["put", "a", "1"]);
     let (lost, leader) = lose_follower(&mut cluster);
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.start_member(lost);
     await_log(&cluster, lost, "which may be destroyed");
-    assert!(begun.elapsed() >= Duration::from_secs(3));
+    assert!(started.elapsed() >= Duration::from_secs(3));
     eventually("it is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
     commits_with(&mut cluster, lost, leader);
 }
@@ -67,12 +67,12 @@ fn replacement_resumes_after_a_restart_only_with_a_quorum() {
     await_log(&cluster, lost, "the old disk must stay silent");
     cluster.kill(lost);
     cluster.kill(third);
-    cluster.start_member_after(lost, SOON);
+    cluster.start_member_after(lost, REPLACE_AFTER_2S);
     await_log(&cluster, lost, "no quorum of the other members answers");
-    let begun = Instant::now();
+    let started = Instant::now();
     cluster.start_member(third);
     await_log(&cluster, lost, "which may be destroyed");
-    assert!(begun.elapsed() >= Duration::from_secs(2));
+    assert!(started.elapsed() >= Duration::from_secs(2));
     assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
 }
 
@@ -81,11 +81,11 @@ fn an_empty_directory_waits_while_the_old_disk_is_in_use() {
     let cluster = Cluster::start(3, AUTO);
     cluster.ios(&["health"]);
     let (data, log) = (cluster.root.path().join("second"), cluster.root.path().join("second.log"));
-    let (config, http) = (cluster.config(), own_address());
-    let (config, shown) = (config.display(), data.display());
+    let (config, host) = (cluster.config(), own_address());
+    let (config, dir) = (config.display(), data.display());
     // The second process gets its own addresses, as on another machine, because a waiting member answers probes there.
-    let listen = format!("--listen-client {http}:7200 --http {http}:7300");
-    let _second = shell(&format!("{IOS} serve --id 2 --config {config} --data {shown} {listen} 2> {}", log.display()));
+    let listen = format!("--listen-client {host}:7200 --http {host}:7300");
+    let _second = shell(&format!("{IOS} serve --id 2 --config {config} --data {dir} {listen} 2> {}", log.display()));
     eventually("it waits", || fs::read_to_string(&log).is_ok_and(|log| log.contains("n2 still runs")));
     assert!(!data.exists());
 }

@@ -62,20 +62,20 @@ fn restored_cluster_continues_above_old_revisions_and_tokens() {
     old.leader();
     old.ios(&["put", "a", "1"]);
     old.ios(&["put", "a", "2"]);
-    let before = token(&old);
+    let token_before_backup = token(&old);
     let file = back_up(&old, &[]);
     // The old cluster keeps running.
     old.ios(&["put", "a", "3"]);
-    let last = token(&old);
-    assert!(last > before);
+    let last_old_token = token(&old);
+    assert!(last_old_token > token_before_backup);
 
     // The new cluster can have different members from the old one.
     let new = restored(5, &file, &[]);
     assert_eq!(new.ios(&["get", "a"]), "2\n");
-    let (_, errors, exit) = ios(&new, &["watch", "--from", &before.to_string()]);
+    let (_, errors, exit) = ios(&new, &["watch", "--from", &token_before_backup.to_string()]);
     assert!(exit != 0 && errors.contains("compacted"), "{errors}");
-    let first = token(&new);
-    assert!(first > last + (1 << 32) && first < 1 << 53, "{first}");
+    let first_new_token = token(&new);
+    assert!(first_new_token > last_old_token + (1 << 32) && first_new_token < 1 << 53, "{first_new_token}");
     let clusters = [&old, &new].map(|cluster| cluster.status(0).unwrap().cluster.unwrap());
     assert_ne!(clusters[0], clusters[1]);
 }
@@ -108,32 +108,32 @@ fn grant(cluster: &Cluster) -> String {
 fn tokens_and_lease_ids_increase_across_repeated_restores() {
     let old = Cluster::start(1, "");
     old.leader();
-    let numbers = |cluster: &Cluster| [token(cluster), u64::from_str_radix(&grant(cluster), 16).unwrap()];
+    let token_and_lease_id = |cluster: &Cluster| [token(cluster), u64::from_str_radix(&grant(cluster), 16).unwrap()];
     let save = |cluster: &Cluster, name: &str| {
-        numbers(cluster);
+        token_and_lease_id(cluster);
         let file = old.root.path().join(name);
         cluster.ios(&["backup", text(&file)]);
         file
     };
     let (older, newer) = (save(&old, "older"), save(&old, "newer"));
-    let mut last = numbers(&old);
-    let mut check = |cluster: &Cluster| {
-        let next = numbers(cluster);
+    let mut last = token_and_lease_id(&old);
+    let mut assert_increased = |cluster: &Cluster| {
+        let next = token_and_lease_id(cluster);
         assert!((0..2).all(|kind| next[kind] > last[kind] && next[kind] < 1 << 53), "{next:?} after {last:?}");
-        last = numbers(cluster);
+        last = token_and_lease_id(cluster);
     };
     // The first revision depends on when the cluster starts, not on when its directory was restored.
     let mut standby = blank(1);
     assert_eq!(restore(&standby, 0, &older, &[]).2, 0);
     let drill = restored(1, &newer, &[]);
-    let of_drill = save(&drill, "drill");
-    check(&drill);
-    for file in [&older, &of_drill, &of_drill] {
-        check(&restored(1, file, &[]));
+    let drill_backup = save(&drill, "drill");
+    assert_increased(&drill);
+    for file in [&older, &drill_backup, &drill_backup] {
+        assert_increased(&restored(1, file, &[]));
     }
     standby.start_member(0);
     standby.leader();
-    check(&standby);
+    assert_increased(&standby);
 
     // A restart continues from the stored revision, and does not read the clock again.
     let revision = standby.status(0).unwrap().revision.0;
@@ -173,7 +173,7 @@ fn keys_with_leases_are_restored_under_new_lease_ids_unless_they_are_dropped() {
 
     let new = restored(1, &file, &[]);
     assert_eq!(new.ios(&["get", "leased"]), "1\n");
-    assert_ne!(ios(&new, &["lease", "revoke", &lease]).2, 0, "the old id names no lease");
+    assert_ne!(ios(&new, &["lease", "revoke", &lease]).2, 0, "the old lease id must be invalid");
     let line: serde_json::Value = serde_json::from_str(new.ios(&["export"]).lines().nth(1).unwrap()).unwrap();
     assert_eq!((&line["key"], &line["ttl_ns"]), (&"leased".into(), &1_000_000_000_000_u64.into()));
     new.ios(&["lease", "revoke", line["lease"].as_str().unwrap()]);
@@ -190,32 +190,32 @@ fn a_damaged_or_incomplete_file_is_refused_wherever_the_damage_is() {
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
     let file = back_up(&cluster, &[]);
-    let whole = fs::read(&file).unwrap();
-    assert_eq!(whole.len() % 512, 32);
+    let intact = fs::read(&file).unwrap();
+    assert_eq!(intact.len() % 512, 32);
     let damaged = cluster.root.path().join("damaged.ios");
-    let refused = |content: &[u8], why: &str, case: &str| {
+    let assert_refused = |content: &[u8], why: &str, case: &str| {
         fs::write(&damaged, content).unwrap();
         let (_, errors, exit) = ios(&cluster, &["backup", "inspect", text(&damaged)]);
         assert!(exit == 4 && errors.contains(why), "{case}: {errors}");
     };
-    let head = whole.iter().position(|byte| *byte == b'\n').unwrap() + 1;
-    let end = whole.len();
+    let head = intact.iter().position(|byte| *byte == b'\n').unwrap() + 1;
+    let end = intact.len();
     for offset in [0, head / 2, head - 2, head, head + 4, head + 60, (head + end) / 2, end - 33, end - 32, end - 1] {
-        let mut content = whole.clone();
+        let mut content = intact.clone();
         content[offset] ^= 1;
-        refused(&content, " is ", &format!("byte {offset} of {end}"));
+        assert_refused(&content, " is ", &format!("byte {offset} of {end}"));
     }
     for length in [0, 1, head - 1, head, head + 1, end - 200, end - 33, end - 32, end - 1] {
-        refused(&whole[..length], " is ", &format!("{length} of {end} bytes"));
+        assert_refused(&intact[..length], " is ", &format!("{length} of {end} bytes"));
     }
-    refused(&[&whole[..], b"\n"].concat(), "is damaged", "one byte more");
-    refused(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
+    assert_refused(&[&intact[..], b"\n"].concat(), "is damaged", "one byte more");
+    assert_refused(cluster.ios(&["export"]).as_bytes(), "with `ios import`", "an export");
     let (_, errors, exit) = ios(&cluster, &["import", text(&file)]);
     assert!(exit == 4 && errors.contains("see `ios restore --help`"), "{errors}");
 
     // A damaged file creates no data directory.
     let new = blank(1);
-    fs::write(&damaged, &whole[..end - 1]).unwrap();
+    fs::write(&damaged, &intact[..end - 1]).unwrap();
     let (_, errors, exit) = restore(&new, 0, &damaged, &[]);
     assert!(exit == 4 && errors.contains("is cut off: its end is missing") && !new.data(0).exists(), "{errors}");
     // A backup may overwrite only another backup.
@@ -280,7 +280,7 @@ fn a_backup_holds_all_acknowledged_writes_whichever_member_dies() {
     cluster.leader();
     cluster.ios(&["put", "last", "1"]);
 
-    // The member that sends the backup is killed. The first line of the backup names that member.
+    // The member that sends the backup is killed. The first line of the backup identifies that member.
     let file = cluster.root.path().join("other.ios");
     let mut command = cluster.command(&["backup", text(&file), "--timeout", "20s"]);
     let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
@@ -364,7 +364,7 @@ fn names(directory: &Path) -> Vec<String> {
     fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }
 
-/// Runs a line in the cluster's directory, and returns its output and exit code.
+/// Runs a shell command line in the cluster's directory, and returns its output and exit code.
 fn shell(cluster: &Cluster, line: &str) -> (String, i32) {
     let mut shell = Command::new("sh");
     clean(&mut shell);
@@ -433,28 +433,28 @@ fn interrupted_backup_leaves_no_partial_file() {
     let folder = cluster.root.path().join("backups");
     fs::create_dir(&folder).unwrap();
     let file = folder.join("all.ios");
-    let unfinished = || names(&folder).iter().any(|name| name.ends_with(".part"));
+    let has_partial_file = || names(&folder).iter().any(|name| name.ends_with(".part"));
     for signal in [Signal::TERM, Signal::KILL] {
         let mut command = cluster.command(&["backup", text(&file), "--every", "1s"]);
         let mut backup = command.stdout(Stdio::null()).spawn().unwrap();
         let send = |signal| kill_process(Pid::from_child(&backup), signal).unwrap();
         eventually("it is paused in the middle of a backup", || {
             send(Signal::CONT);
-            (0..1000).any(|_| unfinished()) && {
+            (0..1000).any(|_| has_partial_file()) && {
                 send(Signal::STOP);
-                unfinished()
+                has_partial_file()
             }
         });
         send(signal);
         send(Signal::CONT);
         assert_eq!(backup.wait().unwrap().signal(), Some(signal.as_raw()));
-        assert!(signal == Signal::KILL || !unfinished(), "{:?}", names(&folder));
+        assert!(signal == Signal::KILL || !has_partial_file(), "{:?}", names(&folder));
     }
     fs::write(folder.join("all-20260101T000000Z.ios.1.part"), "of a power failure").unwrap();
     fs::write(folder.join("film.1.part"), "of another program").unwrap();
     cluster.ios(&["backup", text(&file), "--keep", "1"]);
-    let left = names(&folder);
-    assert!(left.len() == 2 && left.contains(&"film.1.part".to_owned()), "{left:?}");
+    let remaining = names(&folder);
+    assert!(remaining.len() == 2 && remaining.contains(&"film.1.part".to_owned()), "{remaining:?}");
 }
 
 /// Runs the commands of `docs/backup.md` in order. The page's second part restores a cluster from the backup that its
@@ -474,16 +474,16 @@ fn backup_page_commands_work() {
         String::from_utf8(output.stdout).unwrap()
     };
     // Ids, dates and sizes differ between runs, so they are left out of the comparison. Revisions are compared.
-    let is_fixed = |word: &&str| !word.contains(|letter: char| letter.is_ascii_digit()) || word.len() == 1;
-    let fixed = |text: &str| text.split_whitespace().filter(is_fixed).collect::<Vec<_>>().join(" ");
+    let is_stable = |word: &&str| !word.contains(|letter: char| letter.is_ascii_digit()) || word.len() == 1;
+    let stable_words = |text: &str| text.split_whitespace().filter(is_stable).collect::<Vec<_>>().join(" ");
     for (command, expected) in transcript(PAGE) {
-        assert_eq!(fixed(&run(&old, &command)), fixed(&expected), "{command}");
+        assert_eq!(stable_words(&run(&old, &command)), stable_words(&expected), "{command}");
     }
 
     let mut new = blank(3);
     fs::copy(new.config(), root.path().join("ios.toml")).unwrap();
     let commands: Vec<&str> = lines(PAGE, "sh").into_iter().filter(|line| line.starts_with("ios ")).collect();
-    let [every, restore, _serve] = commands[..] else { panic!("other commands than expected: {commands:?}") };
+    let [periodic_backup, restore, _serve] = commands[..] else { panic!("other commands than expected: {commands:?}") };
     for id in 0..3 {
         let line = restore.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", text(&new.data(id)));
         run(&new, &line);
@@ -491,13 +491,13 @@ fn backup_page_commands_work() {
     }
     new.leader();
     assert_eq!(new.ios(&["get", "greeting"]), "hello\n");
-    let every = every.replace("/backups/", "");
-    let is_valid = every.split_whitespace().skip(1).chain(["--help"]);
-    assert_success(&Command::new(IOS).args(is_valid).output().unwrap());
+    let periodic_backup = periodic_backup.replace("/backups/", "");
+    let help_arguments = periodic_backup.split_whitespace().skip(1).chain(["--help"]);
+    assert_success(&Command::new(IOS).args(help_arguments).output().unwrap());
 }
 
-/// A cluster whose backup is too large for [`with_small_files`].
-fn with_large_value() -> Cluster {
+/// A cluster whose backup is too large for [`run_with_size_limit`].
+fn cluster_with_large_value() -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster.ios(&["put", "large", &(0..20_000).map(|number| number.to_string()).collect::<String>()]);
@@ -505,7 +505,7 @@ fn with_large_value() -> Cluster {
 }
 
 /// Runs a command under `ulimit -f`.
-fn with_small_files(command: &Command) -> Output {
+fn run_with_size_limit(command: &Command) -> Output {
     let mut shell = Command::new("sh");
     clean(&mut shell);
     shell.args(["-c", r#"ulimit -c 0; ulimit -f 20; exec "$0" "$@""#, IOS]).args(command.get_args()).output().unwrap()
@@ -513,8 +513,9 @@ fn with_small_files(command: &Command) -> Output {
 
 #[test]
 fn a_backup_beyond_the_file_size_limit_fails_and_leaves_no_file() {
-    let (cluster, directory) = (with_large_value(), tempfile::tempdir().unwrap());
-    let (_, errors, exit) = printed(with_small_files(&cluster.command(&["backup", text(&directory.path().join("x"))])));
+    let (cluster, directory) = (cluster_with_large_value(), tempfile::tempdir().unwrap());
+    let (_, errors, exit) =
+        printed(run_with_size_limit(&cluster.command(&["backup", text(&directory.path().join("x"))])));
     assert!(exit == 1 && errors.contains("File too large"), "{exit}: {errors}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
@@ -566,9 +567,9 @@ fn waiting_claims_and_registrations_end_when_their_cluster_is_replaced_by_a_rest
 
 #[test]
 fn after_an_interrupted_restore_the_member_advises_to_repeat_it() {
-    let (old, mut new) = (with_large_value(), blank(1));
+    let (old, mut new) = (cluster_with_large_value(), blank(1));
     let (file, data) = (back_up(&old, &[]), new.data(0));
-    let interrupted = with_small_files(&new.command(&["restore", text(&file), "--id", "0", "--data", text(&data)]));
+    let interrupted = run_with_size_limit(&new.command(&["restore", text(&file), "--id", "0", "--data", text(&data)]));
     assert!(!interrupted.status.success());
     let (_, errors, exit) = ios(&new, &["serve", "--id", "0", "--data", text(&data)]);
     assert!(exit == 2 && errors.contains("`ios restore` again") && !errors.contains("--init"), "{exit}: {errors}");

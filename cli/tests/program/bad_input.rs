@@ -18,7 +18,7 @@ use std::{
 };
 
 /// Runs the binary and checks its exit code, and that it prints exactly one error, which contains all `words`.
-fn refused(arguments: &[&str], code: i32, words: &[&str]) {
+fn assert_refused(arguments: &[&str], code: i32, words: &[&str]) {
     let mut command = Command::new(IOS);
     clean(&mut command);
     check_refusal(command.args(arguments), code, words);
@@ -36,7 +36,7 @@ pub fn check_refusal(command: &mut Command, code: i32, words: &[&str]) {
 }
 
 /// Writes a configuration with one member, on addresses that no other test uses.
-fn config(directory: &Path, settings: &str) -> String {
+fn write_config(directory: &Path, settings: &str) -> String {
     let (peer, client) = (own_address(), own_address());
     let member = format!("[[member]]\nid = 0\npeer = \"{peer}:7100\"\nclient = \"{client}:7200\"\n");
     let path = directory.join("ios.toml");
@@ -50,15 +50,15 @@ fn a_local_cluster_of_too_many_members_is_refused() {
     let path = directory.path().join("ios.toml");
     let member = |id| format!("[[member]]\nid = {id}\npeer = \"10.0.0.{id}:7100\"\nclient = \"10.0.0.{id}:7200\"\n");
     fs::write(&path, (1..=11).map(member).collect::<String>()).unwrap();
-    refused(&["dev", "--config", &path.display().to_string()], 2, &["at most 10 members, not 11", "-n"]);
+    assert_refused(&["dev", "--config", &path.display().to_string()], 2, &["at most 10 members, not 11", "-n"]);
 }
 
 #[test]
 fn an_unknown_key_is_named_with_its_line_and_a_suggestion() {
     let directory = tempfile::tempdir().unwrap();
-    let config = config(directory.path(), "[cluster]\nwindw = 3");
+    let config = write_config(directory.path(), "[cluster]\nwindw = 3");
     for command in ["serve", "init", "status"] {
-        refused(
+        assert_refused(
             &[command, "--config", &config],
             2,
             &["ios.toml:2", "unknown key \"windw\"", "did you mean \"window\"?"],
@@ -76,7 +76,7 @@ fn unsafe_quorums_are_refused() {
             .collect();
         fs::write(&path, format!("[cluster]\nquorum = \"{quorum}\"\n{members}")).unwrap();
         let words = &["ios.toml:2", quorum, words, "K must be from 1 to 5"];
-        refused(&["serve", "--config", path.to_str().unwrap()], 2, words);
+        assert_refused(&["serve", "--config", path.to_str().unwrap()], 2, words);
     }
 }
 
@@ -108,31 +108,31 @@ fn a_quorum_system_is_explained_or_refused_with_a_disjoint_pair() {
         ("most", "3", &["unknown quorum system \"most\""]),
         ("majority", "17", &["1 to 16 members, not 17"]),
     ] {
-        refused(&["quorum", spec, "-n", nodes], 2, words);
+        assert_refused(&["quorum", spec, "-n", nodes], 2, words);
     }
 }
 
 #[test]
 fn a_data_directory_that_is_missing_blank_or_foreign_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let config = config(directory.path(), "");
+    let config = write_config(directory.path(), "");
     let data = |name: &str| directory.path().join(name).display().to_string();
-    let serve = |data: &str, words: &[&str]| refused(&["serve", "--config", &config, "--data", data], 2, words);
-    let next = "its cluster refuses it with an empty directory. Only a member of a new cluster starts with --init: ";
-    serve(&data("missing"), &["does not exist", next, "--init"]);
+    let serve = |data: &str, words: &[&str]| assert_refused(&["serve", "--config", &config, "--data", data], 2, words);
+    let advice = "its cluster refuses it with an empty directory. Only a member of a new cluster starts with --init: ";
+    serve(&data("missing"), &["does not exist", advice, "--init"]);
     fs::create_dir(data("blank")).unwrap();
-    serve(&data("blank"), &["is empty", next]);
+    serve(&data("blank"), &["is empty", advice]);
     fs::create_dir(data("foreign")).unwrap();
     fs::write(directory.path().join("foreign/thesis.tex"), "precious").unwrap();
     serve(&data("foreign"), &["thesis.tex", "does not belong to a member"]);
     for arguments in [&["init"][..], &["serve", "--init"]] {
         let foreign = data("foreign");
         let arguments = [arguments, &["--config", &config, "--data", &foreign]].concat();
-        refused(&arguments, 2, &["thesis.tex", "does not belong to a member"]);
+        assert_refused(&arguments, 2, &["thesis.tex", "does not belong to a member"]);
     }
     assert_eq!(fs::read_to_string(directory.path().join("foreign/thesis.tex")).unwrap(), "precious");
     serve(&format!("{config}/below"), &["cannot read data directory"]);
-    refused(&["serve", "--config", &config, "--id", "7"], 2, &["there is no member 7"]);
+    assert_refused(&["serve", "--config", &config, "--id", "7"], 2, &["there is no member 7"]);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_data_directory_of_another_node_or_cluster_is_refused() {
     let other = cluster.root.path().join("other.toml");
     fs::write(&other, format!("[cluster]\nwindow = 3\n{}", fs::read_to_string(cluster.config()).unwrap())).unwrap();
     check_refusal(&mut serve(&other, "0", 0), 10, &["configuration"]);
-    refused(
+    assert_refused(
         &[
             "init",
             "--id",
@@ -213,7 +213,7 @@ fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
     assert_eq!(cluster.ios(&["put", "still", "there"]), "OK\n");
     assert_eq!(cluster.wait(broken), Some(10));
     cluster.start_member(broken);
-    eventually("it is back", || cluster.status(broken).is_some_and(|status| status.leader.is_some()));
+    eventually("the member has rejoined", || cluster.status(broken).is_some_and(|status| status.leader.is_some()));
     assert_eq!(cluster.ios(&["get", "still"]), "there\n");
     cluster.signal(broken, Signal::TERM);
     assert_eq!(cluster.wait(broken), Some(0));
@@ -222,25 +222,25 @@ fn a_disk_that_fails_stops_its_node_and_not_the_cluster() {
 #[test]
 fn wiped_member_cannot_rejoin_with_its_old_id() {
     let mut cluster = Cluster::start(3, "");
-    let emptied = (cluster.leader() + 1) % 3;
+    let wiped = (cluster.leader() + 1) % 3;
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
-    cluster.kill(emptied);
-    fs::remove_dir_all(cluster.data(emptied)).unwrap();
-    let mut serve = cluster.command(&["serve", "--init", "--id", &emptied.to_string()]);
+    cluster.kill(wiped);
+    fs::remove_dir_all(cluster.data(wiped)).unwrap();
+    let mut serve = cluster.command(&["serve", "--init", "--id", &wiped.to_string()]);
     check_refusal(
-        serve.arg("--data").arg(cluster.data(emptied)),
+        serve.arg("--data").arg(cluster.data(wiped)),
         10,
         &["was in this cluster before, with other data", "`--join HOST:PORT --replace`"],
     );
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
 }
 
-/// Fakes a member that accepts two connections, and answers only the request for the cluster's members. Returns the
-/// number of other requests.
+/// Fakes a member that accepts two connections, and answers only `Body::Members`. Returns the number of requests
+/// that it left unanswered.
 fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
     let members: BTreeMap<NodeId, String> = (0..).map(NodeId).zip(members.iter().map(|at| at.to_string())).collect();
     let cluster = Some(ClusterFacts { id: ClusterId(1), members: 3, quorum: 2 });
-    let mut others = 0;
+    let mut other_requests = 0;
     for socket in listener.incoming().take(2) {
         let (mut socket, mut reader) = (socket.unwrap(), FrameReader::<ClientRequest>::default());
         let mut scratch = [0; 4096];
@@ -248,7 +248,7 @@ fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
             let mut bytes = &scratch[..read];
             while let Some(request) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                 let ClientRequest { tag, body: Body::Members, .. } = request else {
-                    others += 1;
+                    other_requests += 1;
                     continue;
                 };
                 let answer = ClientResponse::Members { tag, node: NodeId(1), cluster, members: members.clone() };
@@ -256,7 +256,7 @@ fn answer_members_only(listener: &TcpListener, members: &[&str]) -> usize {
             }
         }
     }
-    others
+    other_requests
 }
 
 #[test]
@@ -268,12 +268,16 @@ fn unanswered_transfer_is_not_retried() {
     let members: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
         let commands = scope.spawn(|| answer_members_only(&silent, &members));
-        refused(&["transfer", "--endpoints", &endpoints, "--timeout", "300ms"], 5, &words);
+        assert_refused(&["transfer", "--endpoints", &endpoints, "--timeout", "300ms"], 5, &words);
         assert_eq!(commands.join().unwrap(), 1);
     });
     other.set_nonblocking(true).unwrap();
     assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock, "the other member got no command");
-    refused(&["transfer", "--endpoints", &closed.to_string(), "--timeout", "300ms"], 6, &["no leader was found"]);
+    assert_refused(
+        &["transfer", "--endpoints", &closed.to_string(), "--timeout", "300ms"],
+        6,
+        &["no leader was found"],
+    );
 }
 
 #[test]
@@ -284,22 +288,22 @@ fn garbage_on_both_ports_only_closes_its_connections() {
     let noise: Vec<u8> = (0..100_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 11) as u8).collect();
     for id in 0..3 {
         for address in [cluster.peer_address(id), cluster.client_address(id)] {
-            closed(address, &noise);
-            closed(address, &noise[1..]);
-            closed(address, &huge(&PeerMessage::PreVote { view: iosdb_core::View::ZERO }));
-            closed(address, &huge(&ClientRequest::new(1, Admin::Status)));
-            closed(address, &[0xb5; 64]);
+            assert_closes(address, &noise);
+            assert_closes(address, &noise[1..]);
+            assert_closes(address, &oversized_frame(&PeerMessage::PreVote { view: iosdb_core::View::ZERO }));
+            assert_closes(address, &oversized_frame(&ClientRequest::new(1, Admin::Status)));
+            assert_closes(address, &[0xb5; 64]);
         }
-        closed(cluster.peer_address(id), b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
+        assert_closes(cluster.peer_address(id), b"GET / HTTP/1.1\r\nHost: ios\r\n\r\n");
     }
     // An incomplete frame must not block other clients.
-    let mut silent = TcpStream::connect(cluster.client_address(0)).unwrap();
-    silent
+    let mut stalled = TcpStream::connect(cluster.client_address(0)).unwrap();
+    stalled
         .write_all(&Encoder::default().encode(&ClientRequest::new(1, Admin::Status)).unwrap().concat()[..10])
         .unwrap();
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
     assert_eq!(cluster.ios(&["put", "still", "there"]), "OK\n");
-    eventually("all are well", || {
+    eventually("all members are connected, and none has restarted", || {
         let status = |id| cluster.status(id).unwrap();
         (0..3).all(|id| status(id).incarnation.0 == 1 && status(id).reachable.len() == 3 && status(id).leader.is_some())
     });
@@ -308,7 +312,7 @@ fn garbage_on_both_ports_only_closes_its_connections() {
 }
 
 /// A frame whose header claims a length of 100 MiB, and has a valid checksum.
-fn huge<M: Framed>(message: &M) -> Vec<u8> {
+fn oversized_frame<M: Framed>(message: &M) -> Vec<u8> {
     let mut frame = Encoder::default().encode(message).unwrap().concat();
     frame[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
     let crc = !frame[..16].iter().fold(!0u32, |crc, byte| {
@@ -318,7 +322,7 @@ fn huge<M: Framed>(message: &M) -> Vec<u8> {
     frame
 }
 
-fn closed(address: SocketAddr, bytes: &[u8]) {
+fn assert_closes(address: SocketAddr, bytes: &[u8]) {
     let mut socket = TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     // The member might close the connection before everything is written.

@@ -18,7 +18,7 @@ fn measure(cluster: &Cluster, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-fn single() -> Cluster {
+fn one_member_cluster() -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster
@@ -30,11 +30,11 @@ fn count(run: &Value, kind: &str) -> u64 {
     kinds.iter().find(|row| row["name"] == kind).unwrap()["count"].as_u64().unwrap()
 }
 
-fn lines(path: &Path) -> Vec<String> {
+fn read_lines(path: &Path) -> Vec<String> {
     fs::read_to_string(path).unwrap().lines().map(str::to_owned).collect()
 }
 
-fn without_a_cluster(arguments: &[&str], directory: &Path) -> Output {
+fn run_without_config(arguments: &[&str], directory: &Path) -> Output {
     let mut command = Command::new(IOS);
     clean(&mut command);
     command.args(arguments).current_dir(directory).output().unwrap()
@@ -42,7 +42,7 @@ fn without_a_cluster(arguments: &[&str], directory: &Path) -> Output {
 
 #[test]
 fn request_count_key_count_and_sizes_match_the_options() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let sizes = ["--keys", "7", "--key-size", "9", "--value-size", "5"];
     let run =
         measure(&cluster, &[&["--requests", "300", "--clients", "40", "--connections", "2"][..], &sizes].concat());
@@ -60,14 +60,14 @@ fn request_count_key_count_and_sizes_match_the_options() {
 
 #[test]
 fn watches_and_leases_are_held_beside_the_load() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--watches", "30", "--watched-writes", "50", "--leases", "40"]);
     let beside = &run["beside"];
     let events = beside["events_after_answer"]["count"].as_u64().unwrap();
     assert!(events >= 30 * 40 && events.is_multiple_of(30) && beside["events_missing"] == 0, "{beside}");
     let leases = || cluster.ios(&["count", "--prefix", "bench-leased/"]);
     assert_eq!(leases(), "40\n");
-    eventually("the leases end", || leases() == "0\n");
+    eventually("the leases expire", || leases() == "0\n");
 }
 
 #[test]
@@ -91,16 +91,16 @@ fn read_ratio_and_read_mode_match_the_options() {
 
 #[test]
 fn closed_loop_honours_interval_and_duration() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--clients", "10", "--interval", "100"]);
     let done = run["done"].as_u64().unwrap();
-    assert!((1..=100).contains(&done), "ten clients ask at most ten times in a second: {run}");
+    assert!((1..=100).contains(&done), "ten clients each send at most ten requests a second: {run}");
     assert_eq!((run["window_ns"].as_u64(), run["rate"].is_null()), (Some(1_000_000_000), true));
 }
 
 #[test]
 fn an_open_loop_keeps_its_rate_and_counts_requests_that_never_began() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let run = measure(&cluster, &["--seconds", "1", "--clients", "50", "--rate", "200"]);
     let (done, behind) = (run["done"].as_u64().unwrap(), run["behind"].as_u64().unwrap());
     assert_eq!(done + behind, 200, "{run}");
@@ -114,12 +114,12 @@ fn an_open_loop_keeps_its_rate_and_counts_requests_that_never_began() {
 
 #[test]
 fn unknown_outcomes_are_counted_separately() {
-    let mut cluster = single();
+    let mut cluster = one_member_cluster();
     let mut command = cluster.command(&["bench", "run", "-o", "json", "--seconds", "2", "--clients", "8"]);
     command.args(["--warm-up", "0s", "--timeout", "300ms"]).stdout(Stdio::piped());
     let child = command.spawn().unwrap();
-    eventually("puts are made", || cluster.status(0).is_some_and(|status| status.revision.0 > 100));
-    // The pause is longer than two timeouts: that of the requests in flight, and that of the requests sent next.
+    eventually("the benchmark is writing", || cluster.status(0).is_some_and(|status| status.revision.0 > 100));
+    // The pause outlasts two timeouts, so both the requests in flight and the next ones time out.
     cluster.signal(0, Signal::STOP);
     std::thread::sleep(Duration::from_millis(900));
     cluster.signal(0, Signal::CONT);
@@ -127,16 +127,16 @@ fn unknown_outcomes_are_counted_separately() {
     assert_success(&output);
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
     let number = |name: &str| run[name].as_u64().unwrap();
-    assert!(number("unknown") > 0 && number("done") > 50, "some writes were under way: {run}");
-    assert_eq!(number("done"), count(&run, "put"), "only what was done has a latency: {run}");
+    assert!(number("unknown") > 0 && number("done") > 50, "some writes were in flight: {run}");
+    assert_eq!(number("done"), count(&run, "put"), "only successful requests have a latency: {run}");
     assert!(run["unknown_last"].as_str().unwrap().contains("no answer came in time"), "{run}");
 }
 
 #[test]
 fn csv_files_have_the_prototypes_columns_and_are_appended_to() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let directory = cluster.root.path().join("results");
-    let table = |name: &str| lines(&directory.join(name));
+    let table = |name: &str| read_lines(&directory.join(name));
     for runs in 1..=2 {
         measure(&cluster, &["--requests", "50", "--clients", "5", "--reads", "20", "--csv", "results"]);
         let (latency, results) = (table("latency.csv"), table("results.csv"));
@@ -160,7 +160,7 @@ fn csv_files_have_the_prototypes_columns_and_are_appended_to() {
 
 #[test]
 fn a_workload_file_is_followed_and_flags_override_it() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let file = "[config]\nreads = 0\ninterval = 0\nkeys = 3\nkeySize = 7\nvalueSize = 4\nrequests = 60\n";
     fs::write(cluster.root.path().join("workload.conf"), file).unwrap();
     let run = measure(&cluster, &["--workload", "workload.conf"]);
@@ -184,7 +184,7 @@ fn servers_on_this_machine_are_found_and_their_processor_time_is_counted() {
     let leader = cluster.leader();
     let endpoint = cluster.client_address(leader).to_string();
     let arguments = ["bench", "run", "-o", "json", "--requests", "3000", "--endpoints", &endpoint];
-    let output = without_a_cluster(&arguments, cluster.root.path());
+    let output = run_without_config(&arguments, cluster.root.path());
     assert_success(&output);
     let run: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((run["done"].as_u64(), run["unknown"].as_u64()), (Some(3000), Some(0)), "{run}");
@@ -200,15 +200,15 @@ fn a_sweep_has_a_row_for_each_number_of_clients_and_needs_no_cluster() {
     let root = tempfile::tempdir().unwrap();
     let sweep = ["bench", "sweep", "--clients-min", "1", "--clients-max", "9", "--clients-step", "4"];
     let rest = ["--requests", "40", "--warm-up", "0s", "--nodes", "1", "--csv", "."];
-    let output = without_a_cluster(&[&sweep[..], &rest].concat(), root.path());
+    let output = run_without_config(&[&sweep[..], &rest].concat(), root.path());
     assert_success(&output);
     let table = String::from_utf8(output.stdout).unwrap();
     let clients: Vec<&str> = table.lines().map(|line| line.split_whitespace().next().unwrap()).collect();
     assert_eq!(clients, ["CLIENTS", "1", "5", "9"]);
-    let results = lines(&root.path().join("results.csv"));
+    let results = read_lines(&root.path().join("results.csv"));
     let clients: Vec<&str> = results.iter().map(|line| line.split(',').next().unwrap()).collect();
     assert_eq!(clients, ["clients", "1", "5", "9"]);
-    assert_eq!(lines(&root.path().join("latency.csv")).len(), 120);
+    assert_eq!(read_lines(&root.path().join("latency.csv")).len(), 120);
     let left: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left.len(), 2, "the cluster's directory is gone: {left:?}");
     assert!(output.stderr.is_empty(), "no progress bar without a terminal");
@@ -217,8 +217,8 @@ fn a_sweep_has_a_row_for_each_number_of_clients_and_needs_no_cluster() {
 #[test]
 fn impossible_measurements_are_refused() {
     let root = tempfile::tempdir().unwrap();
-    let says = |arguments: &[&str], code: i32, words: &str| {
-        let output = without_a_cluster(&[&["bench"], arguments].concat(), root.path());
+    let fails_with = |arguments: &[&str], code: i32, words: &str| {
+        let output = run_without_config(&[&["bench"], arguments].concat(), root.path());
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert!(
             output.status.code() == Some(code) && stderr.contains(words),
@@ -226,9 +226,9 @@ fn impossible_measurements_are_refused() {
             output.status
         );
     };
-    says(&["run", "--keys", "1000", "--key-size", "2"], 2, "1000 keys need keys of 3 bytes, not 2");
-    says(&["run", "--seconds", "1", "--requests", "1"], 2, "cannot be used with");
-    says(&["run", "--rate", "5", "--interval", "5"], 2, "cannot be used with");
-    says(&["sweep", "--clients-min", "5", "--clients-max", "4"], 2, "--clients-min 5 is above --clients-max 4");
-    says(&["run", "--endpoints", "127.0.0.1:1", "--timeout", "300ms"], 6, "not done: no member answered in time");
+    fails_with(&["run", "--keys", "1000", "--key-size", "2"], 2, "1000 keys need keys of 3 bytes, not 2");
+    fails_with(&["run", "--seconds", "1", "--requests", "1"], 2, "cannot be used with");
+    fails_with(&["run", "--rate", "5", "--interval", "5"], 2, "cannot be used with");
+    fails_with(&["sweep", "--clients-min", "5", "--clients-max", "4"], 2, "--clients-min 5 is above --clients-max 4");
+    fails_with(&["run", "--endpoints", "127.0.0.1:1", "--timeout", "300ms"], 6, "not done: no member answered in time");
 }

@@ -14,7 +14,7 @@ use std::{
 };
 
 /// Starts four jobs that ignore SIGTERM and leave the process group. Each appends its process id to `pids`.
-const ESCAPING: &str = r#"job='trap "" TERM; echo $$ >> pids; exec sleep 60'
+const START_ESCAPING_JOBS: &str = r#"job='trap "" TERM; echo $$ >> pids; exec sleep 60'
     timeout 60 sh -c "$job" & "$setsid" sh -c "$job" & ("$setsid" sh -c "$job" &)
     timeout 60 sh -c 'sh -c "$0"; :' "$job" &
     until [ "$(cat pids 2> /dev/null | wc -l)" -ge 4 ]; do sleep 0.02; done"#;
@@ -39,17 +39,17 @@ fn child_of(parent: Pid) -> Pid {
     Pid::from_raw(children.next().unwrap().split(' ').next().unwrap().parse().unwrap()).unwrap()
 }
 
-/// Injects `fault` into the holder of a lock, and checks that none of its jobs runs when the next holder starts.
+/// Injects `fault` into the holder of a lock, and checks that all its jobs have ended when the next holder starts.
 fn assert_no_job_survives(fault: impl FnOnce(&mut Cluster, &Running)) -> (Cluster, Running) {
     let (mut cluster, _) = one_member();
-    let script = format!("setsid='{}'; {ESCAPING}; until [ -e end ]; do sleep 0.02; done", setsid());
+    let script = format!("setsid='{}'; {START_ESCAPING_JOBS}; until [ -e end ]; do sleep 0.02; done", setsid());
     let holder = Running::start(&cluster, &["lock", "job", "--ttl", "3s", "--", "sh", "-c", &script]);
     wait_for_pids(&cluster, 4);
     let check = "for pid in $(cat pids); do kill -9 $pid && exit 1; done; exit 0";
     let mut next = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", check]);
     next.wait_for_notice("waiting");
     fault(&mut cluster, &holder);
-    assert_eq!(next.exit_code(), Some(0), "a job runs beside the next holder");
+    assert_eq!(next.exit_code(), Some(0), "a job still runs after the next holder has started");
     (cluster, holder)
 }
 
@@ -192,7 +192,7 @@ fn watch_stops_its_command_but_not_a_daemon_from_an_earlier_run() {
         let mut watch = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
         wait_for_pids(&cluster, 1);
         cluster.ios(&["put", "conf/a", "1"]);
-        let [service, job] = wait_for_pids(&cluster, 2)[..] else { panic!("two runs") };
+        let [service, job] = wait_for_pids(&cluster, 2)[..] else { panic!("expected two runs") };
         watch.signal(signal);
         assert_eq!(watch.exit_code(), None);
         eventually("the job ends", || !is_running(&job));

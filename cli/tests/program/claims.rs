@@ -61,10 +61,10 @@ pub fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a command to its end, and returns its exit code and standard error.
+/// Runs a command to completion, and returns its exit code and standard error.
 pub fn outcome(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
     let mut running = Running::start(cluster, arguments);
-    (running.exit_code().expect("no signal ends it"), running.stderr())
+    (running.exit_code().expect("the command is not killed by a signal"), running.stderr())
 }
 
 /// Waits until a file in the cluster's directory has `count` lines, and returns its lines.
@@ -75,7 +75,7 @@ pub fn wait_for_lines(cluster: &Cluster, file: &str, count: usize) -> Vec<String
 }
 
 /// Runs a command that must succeed, and returns its standard output.
-fn printed(cluster: &Cluster, arguments: &[&str]) -> String {
+fn stdout_of(cluster: &Cluster, arguments: &[&str]) -> String {
     let output = command(cluster, arguments).output().unwrap();
     assert_success(&output);
     String::from_utf8(output.stdout).unwrap()
@@ -88,20 +88,20 @@ pub fn one_member() -> (Cluster, PathBuf) {
     (cluster, file)
 }
 
-fn length(file: &PathBuf) -> u64 {
+fn file_size(file: &PathBuf) -> u64 {
     fs::metadata(file).map_or(0, |file| file.len())
 }
 
 #[test]
 fn a_command_under_a_lock_gets_its_token_and_returns_its_code() {
     let (cluster, _) = one_member();
-    let echo = |name: &str| printed(&cluster, &["lock", "job", "--", "sh", "-c", &format!("echo ${name}")]);
+    let echo = |name: &str| stdout_of(&cluster, &["lock", "job", "--", "sh", "-c", &format!("echo ${name}")]);
     let token = || echo("IOS_LOCK_TOKEN").trim().parse::<u64>().unwrap();
     assert!(token() < token());
     let shown = echo("IOS_LOCK_KEY");
     assert!(shown.starts_with("job/"), "{shown}");
     assert_eq!(Running::start(&cluster, &["lock", "job", "--", "sh", "-c", "exit 42"]).exit_code(), Some(42));
-    assert_eq!(cluster.ios(&["ls", "job/"]), "", "nothing is left");
+    assert_eq!(cluster.ios(&["ls", "job/"]), "", "the lock leaves no key behind");
 }
 
 #[test]
@@ -111,10 +111,10 @@ fn command_of_a_dead_holder_ends_before_the_next_acquires() {
         let _ = fs::remove_file(&file);
         let write = format!("while :; do echo >> {}; sleep 0.01; done", file.display());
         let holder = Running::start(&cluster, &["lock", "job", "--ttl", "1s", "--", "sh", "-c", &write]);
-        eventually("the command runs", || length(&file) > 0);
+        eventually("the command runs", || file_size(&file) > 0);
         holder.signal(signal);
         let measure = format!("wc -c < {0}; sleep 0.3; wc -c < {0}", file.display());
-        let sizes = printed(&cluster, &["lock", "job", "--", "sh", "-c", &measure]);
+        let sizes = stdout_of(&cluster, &["lock", "job", "--", "sh", "-c", &measure]);
         let [before, after] = sizes.lines().collect::<Vec<_>>()[..] else { panic!("{sizes}") };
         assert_eq!(before, after, "after {signal:?}, the command still runs");
     }
@@ -125,9 +125,9 @@ fn lock_wait_times_out() {
     let (cluster, file) = one_member();
     let script = format!("echo > {}; sleep 60", file.display());
     let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
-    eventually("the lock is held", || length(&file) > 0);
+    eventually("the lock is held", || file_size(&file) > 0);
     assert_eq!(Running::start(&cluster, &["lock", "job", "--wait", "100ms", "--", "true"]).exit_code(), Some(9));
-    // The command is ended by the signal, and the lock is free at once.
+    // The signal terminates the command, and the lock is released at once.
     holder.signal(Signal::TERM);
     assert_eq!(holder.exit_code(), Some(128 + 15));
     assert_eq!(Running::start(&cluster, &["lock", "job", "--wait", "5s", "--", "true"]).exit_code(), Some(0));
@@ -153,7 +153,7 @@ fn command_is_terminated_when_its_lock_is_lost() {
     let (cluster, file) = one_member();
     let script = format!("echo > {}; sleep 60", file.display());
     let mut holder = Running::start(&cluster, &["lock", "job", "--", "sh", "-c", &script]);
-    eventually("the lock is held", || length(&file) > 0);
+    eventually("the lock is held", || file_size(&file) > 0);
     cluster.ios(&["delete", "--prefix", "job/"]);
     assert_eq!(holder.exit_code(), Some(10));
 }
@@ -170,7 +170,7 @@ fn a_leader_is_shown_by_its_value_and_a_semaphore_has_several_holders() {
     let script = format!("echo >> {}; sleep 60", file.display());
     let start = || Running::start(&cluster, &["semaphore", "pool", "--permits", "2", "--", "sh", "-c", &script]);
     let _holders = [start(), start(), start()];
-    eventually("two hold a permit", || length(&file) == 2);
+    eventually("two commands hold a permit", || file_size(&file) == 2);
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn a_job_runs_once_per_period_and_only_success_counts() {
     let mut codes = hosts.each_mut().map(|host| host.exit_code().unwrap());
     codes.sort_unstable();
     assert_eq!((codes, wait_for_lines(&cluster, "runs", 1).len()), ([0, 3, 3], 1));
-    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "the record does not block the lock");
+    assert_eq!(outcome(&cluster, &["lock", "job", "--try", "--", "true"]).0, 0, "the last run does not block the lock");
     let advice = hosts.iter().map(Running::stderr).find(|text| text.contains("not run")).unwrap();
     cluster.ios(&["delete", advice.split_once("ios delete ").unwrap().1.trim()]);
     assert_eq!(start("500ms", "true").exit_code(), Some(0));
@@ -228,7 +228,7 @@ fn the_key_of_a_lock_names_its_holder_but_no_arguments() {
     let (cluster, _) = one_member();
     for claim in [&["lock", "job"][..], &["semaphore", "pool", "--permits", "2"]] {
         let holder = Running::start(&cluster, &[claim, &["--", "sh", "-c", "sleep 60", "secret"]].concat());
-        eventually("it is held", || outcome(&cluster, &["leader", claim[1]]).0 == 0);
+        eventually("the lock or permit is held", || outcome(&cluster, &["leader", claim[1]]).0 == 0);
         let text = cluster.ios(&["leader", claim[1]]);
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!((&value["pid"], &value["program"]), (&holder.0.id().into(), &"sh".into()));

@@ -28,10 +28,10 @@ fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let log = File::create(cluster.root.path().join("n0.log")).unwrap();
     limited.arg("--data").arg(cluster.data(0)).stdin(Stdio::piped()).stderr(log);
     let mut member = limited.spawn().unwrap();
-    eventually("it takes requests", || cluster.log(0).contains("taking requests"));
+    eventually("the member accepts requests", || cluster.log(0).contains("taking requests"));
 
     let hello = Encoder::default().encode(&ClientRequest::new(1, Body::Hello)).unwrap().concat();
-    let crowd: Vec<TcpStream> = (0..24)
+    let connections: Vec<TcpStream> = (0..24)
         .map(|_| {
             let mut socket = TcpStream::connect(address).unwrap();
             socket.write_all(&hello).unwrap();
@@ -50,8 +50,8 @@ fn with_a_low_limit_of_open_files_clients_are_refused_with_a_reason() {
     let log = cluster.log(0);
     assert!(log.contains("\"connections\":24") && log.contains("raise the hard limit"), "{log}");
     assert!(log.contains("too many client connections"), "{log}");
-    drop(crowd);
-    eventually("there is room again", || put().status.success());
+    drop(connections);
+    eventually("new clients are accepted again", || put().status.success());
     drop(member.stdin.take());
     assert_eq!(member.wait().unwrap().code(), Some(0));
 }

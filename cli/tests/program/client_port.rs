@@ -20,7 +20,7 @@ use std::{
 /// Makes one gRPC call on a new connection.
 fn call<R: Message + Default>(address: SocketAddr, method: &str, request: &impl Message) -> Result<R, CallError> {
     let (mut socket, mut client) = (connect(address), Client::new(&format!("http://{address}")));
-    let mut call = client.open(method, &[]).unwrap().expect("a new connection takes a call");
+    let mut call = client.open(method, &[]).unwrap().expect("a new connection accepts a call");
     call.send(request);
     call.close();
     loop {
@@ -41,21 +41,21 @@ fn range(address: SocketAddr) -> Result<RangeResponse, CallError> {
 }
 
 /// Checks that the address serves the native protocol, gRPC and HTTP. The key `a` must have the value `1`.
-fn assert_speaks_all(address: SocketAddr) {
+fn assert_serves_all_protocols(address: SocketAddr) {
     assert!(ask_status(address, Span::secs(20)).unwrap().leader.is_some());
     assert_eq!(range(address).unwrap().kvs[0].value, "1");
     assert_eq!(get(address, "/keys/a"), (200, "1".to_owned()));
     assert!(get(address, "/metrics").1.contains("\nios_has_leader 1\n"));
     for path in ["GET /keys/a", "POST /v3/kv/range"] {
-        assert_eq!(ask(address, path, "Origin: http://evil.example\r\n", b"").0, 403, "{path} by a foreign page");
+        assert_eq!(ask(address, path, "Origin: http://evil.example\r\n", b"").0, 403, "{path} from another origin");
     }
 }
 
-/// Starts a one-member cluster that stores the key `a`. For each configuration key in `keys`, the member gets an extra
-/// address, on ports from 7201 upwards.
-fn start(keys: &[&str]) -> Cluster {
+/// Starts a one-member cluster that stores the key `a`. The member gets an extra address for each configuration
+/// key in `address_keys`, on ports from 7201 upwards.
+fn start(address_keys: &[&str]) -> Cluster {
     let mut cluster = Cluster::prepare_as(1, |hosts| {
-        let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(keys.iter().copied().zip(7201..));
+        let ports = [("peer", 7100), ("client", 7200)].into_iter().chain(address_keys.iter().copied().zip(7201..));
         let addresses: String = ports.map(|(key, port)| format!("{key} = \"{}:{port}\"\n", hosts[0])).collect();
         format!("[[member]]\nid = 0\n{addresses}")
     });
@@ -69,7 +69,7 @@ fn start(keys: &[&str]) -> Cluster {
 fn client_address_is_enough_for_all_protocols() {
     let cluster = start(&[]);
     let address = cluster.client_address(0);
-    assert_speaks_all(address);
+    assert_serves_all_protocols(address);
     let list: MemberListResponse =
         call(address, "/etcdserverpb.Cluster/MemberList", &MemberListRequest::default()).unwrap();
     assert_eq!(list.members[0].client_ur_ls, [format!("http://{address}")]);
@@ -79,9 +79,9 @@ fn client_address_is_enough_for_all_protocols() {
 fn extra_addresses_serve_all_protocols_but_the_metrics_address_serves_no_keys() {
     let cluster = start(&["http", "etcd", "metrics"]);
     let [http, etcd, metrics] = [7201, 7202, 7203].map(|port| SocketAddr::from((cluster.addresses[0], port)));
-    assert_speaks_all(http);
-    assert_speaks_all(etcd);
-    eventually("it is ready", || get(metrics, "/readyz").0 == 200);
+    assert_serves_all_protocols(http);
+    assert_serves_all_protocols(etcd);
+    eventually("the member is ready", || get(metrics, "/readyz").0 == 200);
     assert_eq!((get(metrics, "/metrics").0, get(metrics, "/keys/a").0), (200, 403));
     assert!(range(metrics).unwrap_err().text.contains("only health checks and metrics"));
     assert!(ask_status(metrics, Span::secs(20)).unwrap_err().to_string().contains("a `metrics` address"));

@@ -41,11 +41,11 @@ fn session_ttl_and_history_limit_apply_at_all_members() {
     );
     (0..3).for_each(|id| cluster.kill(id));
     (0..3).for_each(|id| cluster.start_member(id));
-    let registered =
+    let register =
         || ask(cluster.client_address(cluster.leader()), &ClientRequest::new(0, Body::Register), Span::secs(5));
     eventually(
-        "a session has the new lifetime",
-        || matches!(registered(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Span::secs(3600)),
+        "a session has the new TTL",
+        || matches!(register(), Ok(ClientResponse::Registered { ttl, .. }) if ttl == Span::secs(3600)),
     );
     ["1", "2", "3"].into_iter().for_each(|value| _ = cluster.ios(&["put", "a", value]));
     let old = cluster.command(&["get", "a", "--at", "1"]).output().unwrap();
@@ -83,13 +83,13 @@ fn stale_identity_file_prevents_the_start() {
     cluster.kill(leader);
     fs::write(data.join("identity"), old).unwrap();
     let data = data.to_str().unwrap();
-    let refusal = |arguments: &[&str]| {
+    let assert_refused = |arguments: &[&str]| {
         let output = cluster.command(arguments).output().unwrap();
         let why = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && why.contains("the identity file is older than the log"), "{output:?}");
         why
     };
-    refusal(&["fsck", data]);
-    let why = refusal(&["serve", "--id", &id, "--data", data]);
+    assert_refused(&["fsck", data]);
+    let why = assert_refused(&["serve", "--id", &id, "--data", data]);
     assert!(why.contains("--replace"), "{why}");
 }

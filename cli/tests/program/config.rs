@@ -12,7 +12,7 @@ fn config(arguments: &[&str], variables: &[(&str, &str)]) -> Output {
     command.arg("config").args(arguments).envs(variables.iter().copied()).output().unwrap()
 }
 
-fn printed(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     assert_success(output);
     String::from_utf8(output.stdout.clone()).unwrap()
 }
@@ -20,7 +20,7 @@ fn printed(output: &Output) -> String {
 #[test]
 fn every_preset_starts_a_working_cluster() {
     for preset in ["simple", "delegated", "fpaxos"] {
-        let example = printed(&config(&["example", "--preset", preset], &[]));
+        let example = stdout_of(&config(&["example", "--preset", preset], &[]));
         // Only the example's settings are used. `Cluster` adds the members, with this test's addresses.
         let settings = example.split_once("[[member]]").unwrap().0;
         let cluster = Cluster::start(3, settings);
@@ -37,23 +37,23 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
     let file = path.to_str().unwrap();
     std::fs::write(&path, config(&["example", "-n", "1"], &[]).stdout).unwrap();
     assert_eq!(
-        printed(&config(&["check", file], &[])),
+        stdout_of(&config(&["check", file], &[])),
         format!("{file}: 1 member, quorum majority, window 64: nothing is wrong\n")
     );
     // Empty variables count as unset.
-    let checked: serde_json::Value = serde_json::from_str(&printed(&config(
+    let checked: serde_json::Value = serde_json::from_str(&stdout_of(&config(
         &["check", file, "--json"],
         &[("IOS_ENDPOINTS", ""), ("IOS_OUTPUT", "")],
     )))
     .unwrap();
     assert_eq!(checked, serde_json::json!({"file": file, "members": 1, "warnings": []}));
-    let shown = printed(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_PERSISTENCE", "odsync")]));
+    let shown = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_PERSISTENCE", "odsync")]));
     let odsync = format!("{:<40} # IOS_JOURNAL_PERSISTENCE", "persistence = \"odsync\"");
     for line in [&odsync, &format!("# {file}:4"), "# default"] {
         assert!(shown.contains(line), "{line} is not in {shown}");
     }
     let json = config(&["show", file, "-o", "json"], &[("IOS_NODE_QUEUE_MAX", "77")]);
-    let settings: serde_json::Value = serde_json::from_str(&printed(&json)).unwrap();
+    let settings: serde_json::Value = serde_json::from_str(&stdout_of(&json)).unwrap();
     let queue = settings.as_array().unwrap().iter().find(|setting| setting["key"] == "queue_max").unwrap();
     assert_eq!((&queue["value"], &queue["origin"]), (&77.into(), &"IOS_NODE_QUEUE_MAX".into()));
 
@@ -64,7 +64,7 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
 }
 
 /// A server configuration in the format of the prototype, for these addresses.
-fn prototype(addresses: &[Ipv4Addr]) -> String {
+fn prototype_config(addresses: &[Ipv4Addr]) -> String {
     let servers: String = addresses.iter().map(|address| format!("address = {address}:7100:7200\n")).collect();
     format!("[servers]\n{servers}[algorithm]\nQuorumSystem = \"strict majority\"\n[performance]\nWindowSize = 9\n")
 }
@@ -78,7 +78,7 @@ fn a_file_of_the_prototype_is_refused_with_the_command_that_converts_it() {
             clean(&mut command);
             command.args(arguments).current_dir(&directory).stdin(Stdio::null()).output().unwrap()
         };
-        std::fs::write(directory.path().join("old.conf"), prototype(addresses)).unwrap();
+        std::fs::write(directory.path().join("old.conf"), prototype_config(addresses)).unwrap();
         let advice = "config convert old.conf ios.toml";
         for arguments in ["config check", "config show", "get A", "repl", "status", "dev", "serve --id 0 --init"] {
             let refused = run(&[&arguments.split(' ').collect::<Vec<_>>()[..], &["--config", "old.conf"]].concat());
@@ -101,14 +101,14 @@ fn a_file_of_the_prototype_is_refused_with_the_command_that_converts_it() {
 fn converting_never_overwrites_a_file() {
     let directory = tempfile::tempdir().unwrap();
     let [from, to] = ["server.conf", "ios.toml"].map(|name| directory.path().join(name).to_str().unwrap().to_owned());
-    std::fs::write(&from, prototype(&[Ipv4Addr::LOCALHOST])).unwrap();
+    std::fs::write(&from, prototype_config(&[Ipv4Addr::LOCALHOST])).unwrap();
     assert_success(&config(&["convert", &from, &to], &[("IOS_NODE_MAX_BATCH", "7")]));
-    assert!(printed(&config(&["show", &to], &[])).contains("\nwindow = 9\n"));
-    assert_eq!(std::fs::read_to_string(&to).unwrap(), printed(&config(&["convert", &from], &[])));
+    assert!(stdout_of(&config(&["show", &to], &[])).contains("\nwindow = 9\n"));
+    assert_eq!(std::fs::read_to_string(&to).unwrap(), stdout_of(&config(&["convert", &from], &[])));
 
     let again = config(&["convert", &from, &to], &[]);
     assert_eq!(again.status.code(), Some(1), "{}", String::from_utf8_lossy(&again.stderr));
-    assert_eq!(config(&["convert", &to], &[]).status.code(), Some(2), "it is in that form already");
+    assert_eq!(config(&["convert", &to], &[]).status.code(), Some(2), "the file is already converted");
     std::fs::write(&from, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = sync\n").unwrap();
     let refused = config(&["convert", &from], &[]);
     assert_eq!((refused.status.code(), refused.stdout.len()), (Some(2), 0));
@@ -144,9 +144,10 @@ fn cluster_options_override_environment_variables_in_child_commands_too() {
         cluster.ios(&["put", "name", name]);
         cluster
     });
-    let names = |cluster: &Cluster| [cluster.config().display().to_string(), cluster.client_address(0).to_string()];
-    for variable in ["IOS_CONFIG", "IOS_ENDPOINTS"].into_iter().zip(names(&production)) {
-        for (option, value) in ["--config", "--endpoints"].into_iter().zip(names(&staging)) {
+    let cluster_locators =
+        |cluster: &Cluster| [cluster.config().display().to_string(), cluster.client_address(0).to_string()];
+    for variable in ["IOS_CONFIG", "IOS_ENDPOINTS"].into_iter().zip(cluster_locators(&production)) {
+        for (option, value) in ["--config", "--endpoints"].into_iter().zip(cluster_locators(&staging)) {
             for script in [
                 r#""$0" "$@" get name"#,
                 r#""$0" get name "$@""#,
@@ -156,7 +157,7 @@ fn cluster_options_override_environment_variables_in_child_commands_too() {
                 let mut shell = Command::new("sh");
                 clean(&mut shell);
                 shell.args(["-c", script, IOS, option, &value]).env(variable.0, &variable.1);
-                assert_eq!(printed(&shell.output().unwrap()), "staging\n", "{variable:?} {option}: {script}");
+                assert_eq!(stdout_of(&shell.output().unwrap()), "staging\n", "{variable:?} {option}: {script}");
             }
         }
     }

@@ -7,18 +7,18 @@ fn read(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name)).unwrap()
 }
 
-/// The arguments of every call of `ios serve` and `ios init` in a file of `deploy/`, including those in comments.
+/// The arguments of every invocation of `ios serve` and `ios init` in a file of `deploy/`, including those in comments.
 fn calls(name: &str) -> Vec<Vec<String>> {
     let text = read(name);
-    let list = |line: &str| -> Option<Vec<String>> {
+    let json_array_call = |line: &str| -> Option<Vec<String>> {
         let array = line.trim().strip_prefix("command: ").or(line.strip_prefix("CMD "))?;
         serde_json::from_str(array).ok()
     };
-    let words = |line: &str| -> Option<Vec<String>> {
+    let shell_call = |line: &str| -> Option<Vec<String>> {
         let call = &line[line.find("ios serve ").or(line.find("ios init "))? + "ios ".len()..];
         Some(call.split_whitespace().map(|word| word.trim_matches('"').to_owned()).collect())
     };
-    text.lines().filter_map(|line| list(line).or_else(|| words(line))).collect()
+    text.lines().filter_map(|line| json_array_call(line).or_else(|| shell_call(line))).collect()
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `ios dev`: its cluster works, and it deletes temporary data only when no member needs it.
+//! `ios dev`: its cluster works, and it deletes temporary data only when no member needs that data.
 
 use crate::fixture::{
     IOS, assert_success, clean,
@@ -35,20 +35,20 @@ fn explicit_data_directory_is_kept_and_config_settings_apply() {
         assert!(dev.printed.contains(&format!("http 127.0.0.1:{}", port + HTTP_PORT_OFFSET)), "{}", dev.printed);
     }
     assert!(!dev.printed.contains("temporary"), "{}", dev.printed);
-    let say = |arguments: &[&str]| {
+    let run_ios = |arguments: &[&str]| {
         let mut command = Command::new(IOS);
         clean(&mut command);
         let output = command.args(arguments).arg("--config").arg(data.join("ios.toml")).output().unwrap();
         assert_success(&output);
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(say(&["put", "a", "1"]), "OK\n");
-    assert!(say(&["config", "show"]).contains("max_batch = 7\n"));
+    assert_eq!(run_ios(&["put", "a", "1"]), "OK\n");
+    assert!(run_ios(&["config", "show"]).contains("max_batch = 7\n"));
     dev.stop();
     for port in ports {
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("its members have ended");
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the members have released their ports");
     }
-    assert!(data.join("n0/identity").exists(), "named data stays");
+    assert!(data.join("n0/identity").exists(), "an explicit data directory is kept");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn data_of_a_manually_restarted_member_is_kept() {
     kill_process(dev.pid(0), Signal::TERM).unwrap();
     let member = shell(restart[0]);
     let is_back = || shell(&format!("{IOS} health --endpoints 127.0.0.1:{}", dev.port)).wait_for_success();
-    eventually("it is back in its cluster", is_back);
+    eventually("the member has rejoined", is_back);
     let printed = dev.stop();
     assert!(printed.contains("n0 was restarted by hand and is still running, so the data is kept"), "{printed}");
     assert!(root.join("n0/identity").exists());
@@ -87,7 +87,7 @@ fn data_is_kept_after_a_crash() {
     let dev = Dev::start(&[]);
     let root = dev.root();
     kill_process(dev.pid(1), Signal::KILL).unwrap();
-    eventually("it has noticed", || fs::read_dir(format!("/proc/{}", dev.pid(1).as_raw_nonzero())).is_err());
+    eventually("`ios dev` reaps n1", || fs::read_dir(format!("/proc/{}", dev.pid(1).as_raw_nonzero())).is_err());
     let printed = dev.stop();
     assert!(printed.contains("n1 did not stop cleanly, so the data is kept"), "{printed}");
     assert!(printed.contains(&format!("--data {}", root.display())), "{printed}");

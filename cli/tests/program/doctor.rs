@@ -28,18 +28,18 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     assert_eq!(findings(&cluster), []);
 
     // One endpoint is enough to find all members.
-    let one = cluster.client_address(1).to_string();
-    assert_eq!(ask(&cluster, &["health", "--endpoints", &one]).0.len(), 4);
+    let endpoint = cluster.client_address(1).to_string();
+    assert_eq!(ask(&cluster, &["health", "--endpoints", &endpoint]).0.len(), 4);
 
     // Under an orchestrator, the host name of a stopped member does not resolve.
-    let nameless = format!("gone.invalid:8080,{one}");
+    let with_bad_host = format!("gone.invalid:8080,{endpoint}");
     for command in [&["put", "a", "1"][..], &["get", "a"], &["transfer"]] {
-        let output = cluster.command(command).args(["--endpoints", &nameless]).output().unwrap();
+        let output = cluster.command(command).args(["--endpoints", &with_bad_host]).output().unwrap();
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    let (lines, code) = ask(&cluster, &["health", "--endpoints", &nameless]);
-    let nobody_there = lines.iter().filter(|line| line["healthy"] == false).collect::<Vec<_>>();
-    assert!(code == 8 && nobody_there.len() == 1 && nobody_there[0]["address"] == "gone.invalid:8080", "{lines:?}");
+    let (lines, code) = ask(&cluster, &["health", "--endpoints", &with_bad_host]);
+    let failed = lines.iter().filter(|line| line["healthy"] == false).collect::<Vec<_>>();
+    assert!(code == 8 && failed.len() == 1 && failed[0]["address"] == "gone.invalid:8080", "{lines:?}");
 
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
@@ -57,7 +57,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     assert!(found.len() == 1 && is_silent(&found[0]), "{found:?}");
 
     cluster.kill((leader + 2) % 3);
-    eventually("a leader alone gives up", || cluster.status(leader).is_some_and(|status| status.leader.is_none()));
+    eventually("the leader steps down", || cluster.status(leader).is_some_and(|status| status.leader.is_none()));
     let (lines, code) = ask(&cluster, &["health"]);
     let why = lines[3]["why_not"].as_str().unwrap();
     assert!(code == 6 && why.contains("there is no leader, and 1 of 3 members answer"), "{code}: {lines:?}");
@@ -71,21 +71,21 @@ fn doctor_finds_misconfigured_members() {
     let config = fs::read_to_string(cluster.config()).unwrap();
     cluster.start_member_after(0, "ulimit -n 1000; export IOS_UNSAFE_PERSISTENCE=none");
     cluster.start_member(1);
-    eventually("both have read their file", || (0..2).all(|id| cluster.status(id).is_some()));
+    eventually("both members have read the configuration", || (0..2).all(|id| cluster.status(id).is_some()));
     // The configuration of the third member has another client address for n0.
     let other = config.replace(&cluster.client_address(0).to_string(), "localhost:7200");
     fs::write(cluster.config(), other).unwrap();
     cluster.start_member(2);
-    eventually("everybody follows", || {
+    eventually("all members know the leader", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.leader.is_some()))
     });
     fs::write(cluster.config(), config).unwrap();
 
     let found = findings(&cluster);
-    let has = |node: u64, words: &str| found.iter().any(|(at, what)| *at == Some(node) && what.contains(words));
-    assert!(has(0, "it may open 1000 files, but "), "{found:?}");
-    assert!(has(0, "a power loss destroys writes"), "{found:?}");
-    assert!(has(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
+    let has_finding = |node: u64, words: &str| found.iter().any(|(at, what)| *at == Some(node) && what.contains(words));
+    assert!(has_finding(0, "it may open 1000 files, but "), "{found:?}");
+    assert!(has_finding(0, "a power loss destroys writes"), "{found:?}");
+    assert!(has_finding(2, "configurations of other members: client = \"localhost:7200\" for member 0"), "{found:?}");
     assert_eq!(found.len(), 3, "{found:?}");
 }
 
@@ -119,7 +119,7 @@ fn transfers_and_rolling_restarts_are_planned_elections() {
     assert!(unplanned_elections(&cluster) <= 2, "only the bootstrap counts");
 
     cluster.kill((cluster.leader() + 1) % 3);
-    assert_eq!(ask(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait ends");
+    assert_eq!(ask(&cluster, &["health", "--wait", "300ms"]).1, 8, "the wait times out");
 }
 
 #[test]
@@ -175,6 +175,6 @@ fn stopped_followers_are_named_as_the_cause_of_slow_requests() {
     sleep(Duration::from_millis(500));
     followers.into_iter().for_each(|id| cluster.signal(id, Signal::CONT));
     assert!(put.wait().unwrap().success());
-    eventually("the line is there", || slowest_phase(&cluster, leader).as_deref() == Some("consensus"));
+    eventually("the slow request is logged", || slowest_phase(&cluster, leader).as_deref() == Some("consensus"));
     assert!(cluster.log(leader).contains("\"requests\":1"), "{}", cluster.log(leader));
 }

@@ -43,15 +43,15 @@ fn doctor_advice_heals_the_cluster() {
     advised.follow(&finding);
     advised.recover("a member with an empty directory has taken its place");
 
-    for (key, moves) in
+    for (key, address_of) in
         [("client", Cluster::client_address as fn(&Cluster, u8) -> SocketAddr), ("peer", Cluster::peer_address)]
     {
         let mut advised = AdvisedCluster::new();
-        // All others connect to the member with the lowest id, so its port matters most.
+        // All other members connect to the member with the lowest id, so its port matters most.
         advised.cluster.kill(0);
-        let from = moves(&advised.cluster, 0);
-        advised.move_member(0, from, &format!("{}:7999", from.ip()));
-        let finding = advised.finding(0, &format!("write {key} = \"{from}\" for member 0"));
+        let old_address = address_of(&advised.cluster, 0);
+        advised.move_member(0, old_address, &format!("{}:7999", old_address.ip()));
+        let finding = advised.finding(0, &format!("write {key} = \"{old_address}\" for member 0"));
         apply_config_advice(&finding);
         advised.follow(&finding);
         advised.recover("a member with a wrong port is back");

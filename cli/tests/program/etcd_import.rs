@@ -24,35 +24,35 @@ fn import_copies_keys_changes_and_leases() {
     for thousand in 0..3 {
         let keys: Vec<Vec<u8>> = (0..1000).map(|key| format!("many/{thousand}/{key:04}").into_bytes()).collect();
         // A thousand of these values do not fit into one reply.
-        for some in keys.chunks(500) {
-            let puts = some.iter().map(|key| Operation::put(key, [b'v'; 2500]));
+        for batch in keys.chunks(500) {
+            let puts = batch.iter().map(|key| Operation::put(key, [b'v'; 2500]));
             store.commit(&puts.fold(Transaction::new(), Transaction::then)).unwrap();
         }
     }
     // The source's own client keeps this lease alive, and the import keeps its copy alive.
     let ttl = Span::secs(4);
-    let kept = store.keep_lease(ttl.into()).unwrap();
-    store.put_with_lease("kept", "1", kept.id()).unwrap();
+    let kept_lease = store.keep_lease(ttl.into()).unwrap();
+    store.put_with_lease("kept", "1", kept_lease.id()).unwrap();
     let mut import = Import::start(&to, &source_of(&from), &[]);
     import.expect("3001 keys are copied");
-    let since = Instant::now();
+    let copied_at = Instant::now();
     assert!(revision(&to) > revision(&from) + 1_000_000);
 
-    let ending = from.ios(&["lease", "grant", "1s"]).trim().to_owned();
-    from.ios(&["put", "ending", "1", "--lease", &ending]);
+    let short_lease = from.ios(&["lease", "grant", "1s"]).trim().to_owned();
+    from.ios(&["put", "ending", "1", "--lease", &short_lease]);
     eventually("a key is copied", || to.ios(&["count"]) == "3002\n");
     from.ios(&["txn", "put many/0/0000 new; delete many/1/0000"]);
     from.ios(&["delete", "--prefix", "many/2/"]);
-    eventually("the changes are copied, and the lease has ended", || to.ios(&["count"]) == "2000\n");
-    eventually("a lease that nobody refreshes would have ended", || since.elapsed() > Duration::from_nanos(ttl.0));
-    assert_eq!(to.ios(&["lease", "show", &kept.id().to_string()]).lines().last(), Some("kept"));
+    eventually("the changes are copied, and the lease has expired", || to.ios(&["count"]) == "2000\n");
+    eventually("an unrefreshed lease would have expired", || copied_at.elapsed() > Duration::from_nanos(ttl.0));
+    assert_eq!(to.ios(&["lease", "show", &kept_lease.id().to_string()]).lines().last(), Some("kept"));
 
     let ImportOutput { code, answer, .. } = import.end();
-    let last = format!(
+    let expected_answer = format!(
         "safe to switch: both stores have the same 2000 keys and 1 leases, as of revision {} of etcd",
         revision(&from)
     );
-    assert_eq!((code, answer.trim()), (Some(0), &*last));
+    assert_eq!((code, answer.trim()), (Some(0), &*expected_answer));
     let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(keys(&from), keys(&to));
     // A client with a cached etcd revision gets an error, and must read again.
@@ -76,15 +76,15 @@ fn an_interrupted_import_is_started_again() {
     assert_eq!(to.ios(&["ls"]), "a, 2\nc, 1\n");
 
     // Clients must not switch over while the source still gets writes.
-    let is_over = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 from.ios(&["incr", "n"]);
             }
         });
         let ended = import.end();
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         assert!(ended.code == Some(4) && ended.notices.contains("programs still write to etcd"), "{ended:?}");
     });
     let mut import = Import::start(&to, &source, &["--replace", "--json"]);
@@ -97,20 +97,20 @@ fn an_interrupted_import_is_started_again() {
 #[test]
 fn import_errors_name_their_cause() {
     let to = cluster();
-    let printed = |source: &str| {
+    let run_import = |source: &str| {
         let output = to.command(&["import", "--etcd", source]).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let nobody = own_address();
+    let unused_host = own_address();
     for (source, expected, text) in [
-        (format!("http://{nobody}:1"), 6, "etcd: Connection refused"),
-        (format!("https://{nobody}:1"), 2, "needs --cacert"),
-        (format!("ftp://{nobody}:1"), 2, "begins with http:// or https://"),
+        (format!("http://{unused_host}:1"), 6, "etcd: Connection refused"),
+        (format!("https://{unused_host}:1"), 2, "needs --cacert"),
+        (format!("ftp://{unused_host}:1"), 2, "begins with http:// or https://"),
         ("nowhere".to_owned(), 2, "is not an address"),
         // The peer port speaks another protocol.
         (format!("http://{}", to.peer_address(0)), 6, "etcd: "),
     ] {
-        let (code, printed) = printed(&source);
+        let (code, printed) = run_import(&source);
         assert!(code == Some(expected) && printed.contains(text), "{source}: {code:?} {printed}");
     }
 }
@@ -122,9 +122,9 @@ fn migration_page_import_works() {
     from.ios(&["put", "a", "1", "--lease", &leases[0]]);
     from.ios(&["put", "b", "1", "--lease", &leases[1]]);
     from.ios(&["put", "c", "1"]);
-    let [(command, printed)] = &transcript(PAGE)[..] else { panic!("there is not one command") };
+    let [(command, printed)] = &transcript(PAGE)[..] else { panic!("expected exactly one command") };
     let command = command.replace(ADDRESSES[0], &from.etcd_address(0).to_string());
-    let command = command.strip_suffix(" --config ios.toml").expect("it names the cluster of Ios");
+    let command = command.strip_suffix(" --config ios.toml").expect("the command selects the Ios cluster");
     let (notices, answer) = printed.split_once("^C\n").expect("Ctrl-C is pressed");
     let (first, last) = notices.trim_end().split_once('\n').expect("there are two notices");
     let mut import = Import::run(&mut to.command(&command.split(' ').skip(1).collect::<Vec<_>>()));

@@ -20,7 +20,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(100);
 const WRITES_MIN: u64 = 20;
 /// The watched key, and the last value written to it, both in base64.
 const KEY: &str = "aw==";
-const LAST: &str = "ZW5k";
+const FINAL_VALUE: &str = "ZW5k";
 
 fn post(address: SocketAddr, path: &str, body: &str, timeout: Duration) -> io::Result<TcpStream> {
     let mut socket = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
@@ -38,7 +38,7 @@ fn put(members: &[SocketAddr], value: &str) {
         let socket = post(*address, "/v3/kv/put", &body, RESPONSE_TIMEOUT);
         socket.and_then(|mut socket| socket.read_to_string(&mut answer)).is_ok() && answer.contains(" 200 OK")
     };
-    assert!(members.iter().cycle().take(1000).any(succeeds), "no member takes a write");
+    assert!(members.iter().cycle().take(1000).any(succeeds), "no member accepts a write");
 }
 
 /// The events that a watch has seen.
@@ -57,7 +57,7 @@ fn number(value: &Value) -> u64 {
 
 impl WatchState {
     /// Processes a message of the watch. Returns whether it contains the final event.
-    fn take(&mut self, message: &Value) -> bool {
+    fn process(&mut self, message: &Value) -> bool {
         let events = message["events"].as_array().map_or(&[][..], Vec::as_slice);
         if events.is_empty() && message["created"].is_null() && message["canceled"].is_null() {
             self.progress = self.progress.max(number(&message["header"]["revision"]));
@@ -68,15 +68,15 @@ impl WatchState {
             assert!(revision > self.revision.max(self.progress), "after progress {}: {event}", self.progress);
             (self.version, self.revision) = (version, revision);
         }
-        events.last().is_some_and(|event| event["kv"]["value"] == LAST)
+        events.last().is_some_and(|event| event["kv"]["value"] == FINAL_VALUE)
     }
 }
 
 /// Watches the key until the final value arrives. Returns the number of events and of progress notifications.
 fn watch(members: &[SocketAddr]) -> (u64, usize) {
-    let (mut seen, mut notices, begun) = (WatchState::default(), 0, Instant::now());
+    let (mut seen, mut notifications, begun) = (WatchState::default(), 0, Instant::now());
     for address in members.iter().cycle() {
-        assert!(begun.elapsed() < TEST_TIMEOUT, "the last event does not come; the watch has {}", seen.version);
+        assert!(begun.elapsed() < TEST_TIMEOUT, "the final event never arrived; events seen: {}", seen.version);
         let create = json!({"create_request": {"key": KEY, "start_revision": seen.revision + 1}});
         let body = create.to_string() + &json!({"progress_request": {}}).to_string().repeat(20);
         let Ok(socket) = post(*address, "/v3/watch", &body, IDLE_TIMEOUT) else { continue };
@@ -85,10 +85,10 @@ fn watch(members: &[SocketAddr]) -> (u64, usize) {
             // The last line before a member dies may be incomplete.
             let Ok(message) = serde_json::from_str::<Value>(&line) else { break };
             let before = seen.progress;
-            if seen.take(&message["result"]) {
-                return (seen.version, notices);
+            if seen.process(&message["result"]) {
+                return (seen.version, notifications);
             }
-            notices += usize::from(seen.progress > before);
+            notifications += usize::from(seen.progress > before);
         }
     }
     unreachable!("there are members")
@@ -99,7 +99,7 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let members = [0, 1, 2].map(|id| cluster.etcd_address(id));
-    let is_over = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let watches = [0, 1, 2].map(|first| {
             let mut members = members;
@@ -108,27 +108,27 @@ fn watches_lose_and_repeat_nothing_while_all_members_are_restarted() {
         });
         scope.spawn(|| {
             let (begun, mut written) = (Instant::now(), 0);
-            while (!is_over.load(Ordering::Relaxed) || written < WRITES_MIN) && begun.elapsed() < TEST_TIMEOUT {
+            while (!should_stop.load(Ordering::Relaxed) || written < WRITES_MIN) && begun.elapsed() < TEST_TIMEOUT {
                 put(&members, "MQ==");
                 written += 1;
             }
-            put(&members, LAST);
+            put(&members, FINAL_VALUE);
         });
         cluster.kill(leader);
         cluster.start_member(leader);
         for id in [leader, (leader + 1) % 3, (leader + 2) % 3] {
-            eventually("all members follow", || {
-                let is_following = |id| cluster.status(id).is_some_and(|status| status.reachable.len() == 3);
-                (0..3).all(is_following)
+            eventually("all members are connected", || {
+                let reaches_all = |id| cluster.status(id).is_some_and(|status| status.reachable.len() == 3);
+                (0..3).all(reaches_all)
             });
             cluster.signal(id, Signal::TERM);
             assert_eq!(cluster.wait(id), Some(0));
             cluster.start_member(id);
         }
         cluster.leader();
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         let seen = watches.map(|watch| watch.join().unwrap());
         assert!(seen.iter().all(|(events, _)| *events == seen[0].0 && *events > WRITES_MIN), "{seen:?}");
-        assert!(seen.iter().any(|(_, notices)| *notices > 0), "{seen:?}");
+        assert!(seen.iter().any(|(_, notifications)| *notifications > 0), "{seen:?}");
     });
 }

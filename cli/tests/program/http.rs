@@ -103,7 +103,7 @@ fn c5_any_member_serves_any_request_and_clients_need_not_know_the_leader() {
     assert_eq!(get(followers[0], "/keys/A"), (200, "2".to_owned()));
     assert_eq!(status(followers[0], "DELETE /keys/A", "", b""), 200);
     assert_eq!(get(cluster.http_address(leader), "/keys/A").0, 404);
-    // The leader dies: the next request waits until another one leads.
+    // The leader dies: the next request waits until a new leader is elected.
     cluster.kill(leader);
     assert_eq!(status(followers[0], "PUT /keys/B", "", b"3"), 200);
     assert_eq!(get(followers[1], "/keys/B"), (200, "3".to_owned()));
@@ -166,8 +166,8 @@ fn c1_cross_site_browser_requests_are_refused() {
         }
     }
     assert_eq!(cluster.ios(&["count"]), "0\n");
-    let own = format!("Origin: http://{address}\r\n");
-    assert_eq!(status(address, "POST /request", &own, write.as_bytes()), 200);
+    let same_origin = format!("Origin: http://{address}\r\n");
+    assert_eq!(status(address, "POST /request", &same_origin, write.as_bytes()), 200);
     // A program that reaches the member under a service name.
     let put = b"PUT /keys/D HTTP/1.1\r\nHost: ios.prod\r\nConnection: close\r\nContent-Length: 1\r\n\r\n1";
     assert_eq!(split(&exchange(address, put)).0, 200);
@@ -201,7 +201,7 @@ fn c2_chunked_bodies_and_expect_continue_work() {
 #[test]
 fn b4_idle_connections_do_not_block_health_and_metrics() {
     let (_cluster, address) = single();
-    let mut crowd = Vec::new();
+    let mut idle_sockets = Vec::new();
     for number in 0..300 {
         let mut socket = connect(address);
         // One third of the connections are idle after a request, one third send half a request, and one third send
@@ -214,7 +214,7 @@ fn b4_idle_connections_do_not_block_health_and_metrics() {
             1 => socket.write_all(b"GET /livez HTT").unwrap(),
             _ => {}
         }
-        crowd.push(socket);
+        idle_sockets.push(socket);
     }
     for path in ["/livez", "/readyz", "/metrics"] {
         assert_eq!(get(address, path).0, 200, "{path}");

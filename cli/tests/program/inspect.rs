@@ -29,7 +29,7 @@ pub fn find(directory: &Path, text: &[u8]) -> (PathBuf, usize) {
         let offset = fs::read(&path).unwrap().windows(text.len()).position(|window| window == text)?;
         Some((path, offset))
     });
-    found.last().expect("it is in one of the files")
+    found.last().expect("one of the files contains the text")
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
     assert_eq!(corrupt, 1);
 
     cluster.start_member(id);
-    eventually("a peer repairs it", || {
+    eventually("a peer repairs the record", || {
         cluster.status(id).is_some_and(|status| status.unknown == 0 && status.revision.0 == 4)
     });
     stop(&mut cluster, id);

@@ -16,7 +16,7 @@ use std::{
     time::Instant,
 };
 
-/// Lines and their answers.
+/// Input lines and their expected answers.
 const TRANSCRIPT: [(&str, &str); 12] = [
     ("update A 1", "OK"),
     ("get A", "1"),
@@ -29,11 +29,11 @@ const TRANSCRIPT: [(&str, &str); 12] = [
     ("delete A", "OK"),
     ("get A", "key not found"),
     ("update A \"1; 2\"; get A", "OK; 1; 2"),
-    ("update A 3;", SEMICOLON),
+    ("update A 3;", SEMICOLON_ERROR),
 ];
 
-const SEMICOLON: &str = "Invalid command: the line ends with a semicolon; leave it out, or write \"3;\" with quotes if \
-                         that is one word";
+const SEMICOLON_ERROR: &str = "Invalid command: the line ends with a semicolon; leave it out, or write \"3;\" with \
+                               quotes if that is one word";
 
 const GREETING: &str = concat!(
     "Ios ",
@@ -42,7 +42,7 @@ const GREETING: &str = concat!(
      `help` lists the commands, `help put` explains one. Tab completes keys too.\n"
 );
 
-fn single() -> Cluster {
+fn one_member_cluster() -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster
@@ -57,17 +57,17 @@ fn pipe(command: &mut Command, lines: &str) -> (String, Option<i32>) {
 
 #[test]
 fn piped_input_prints_only_one_answer_per_line() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let lines: String = TRANSCRIPT.iter().map(|(line, _)| format!("{line}\n")).collect();
     let answers: String = TRANSCRIPT.iter().map(|(_, answer)| format!("{answer}\n")).collect();
     assert_eq!(pipe(&mut cluster.command(&[]), &lines), (answers, Some(2)));
     let (answers, code) = pipe(&mut cluster.command(&["repl"]), "count\nget B");
-    assert_eq!((answers.as_str(), code), ("2\n2\n", Some(0)), "the last line needs no end");
+    assert_eq!((answers.as_str(), code), ("2\n2\n", Some(0)), "the last line needs no newline");
 }
 
 #[test]
 fn a_failed_line_of_piped_input_changes_the_exit_code() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let run = |lines: &[u8]| {
         let mut child = cluster.command(&[]);
         let mut child = child.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -89,20 +89,20 @@ fn a_failed_line_of_piped_input_changes_the_exit_code() {
     assert_eq!(
         run(b"get A\nget B\n"),
         ("1\nkey not found\n".to_owned(), String::new(), 0),
-        "an answer is not an error"
+        "a missing key is not an error"
     );
 }
 
 #[test]
 fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
     assert_eq!(screen(&terminal.expect("Enter command: ")), format!("{GREETING}Enter command: "));
     for (line, answer) in TRANSCRIPT {
         terminal.type_in(&format!("{line}\r"));
         terminal.expect(&format!("{line}\n{answer}\nEnter command: "));
     }
-    // Completion of a command, and the previous line from the history.
+    // Tab completes a command, and the up arrow recalls the previous line.
     terminal.type_in("cou\t\r");
     terminal.expect("count\n2\nEnter command: ");
     terminal.type_in("\u{1b}[A\r");
@@ -124,7 +124,7 @@ fn the_transcript_in_a_terminal_has_greeting_prompt_and_answers() {
 
 #[test]
 fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let run = |line: &str| pipe(&mut cluster.command(&["--timeout", "15s"]), line);
     for (line, part) in [
         ("status", "leader"),
@@ -168,7 +168,7 @@ fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
 
 #[test]
 fn the_tab_key_completes_keys_folder_by_folder() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let many: String = (0..300).map(|number| format!("put conf/many/a{number:03} x; ")).collect();
     cluster.ios(&["txn", &format!("{many}put conf/many/b y; put 'conf/two words' 2; put conf/zone z")]);
     let mut terminal = Terminal::start(&cluster.command(&[]), cluster.root.path());
@@ -176,7 +176,7 @@ fn the_tab_key_completes_keys_folder_by_folder() {
     for (keys, shown) in [
         ("get c\tz\t\r", "get conf/zone\nz\n"),
         ("count; exists conf/t\t\r", "count; exists \"conf/two words\"\n303; true\n"),
-        // One completion reads only keys that begin with `a`, but it must not insert `a`, because `b` exists too.
+        // The keys that one completion fetches all begin with `a`. It must not insert `a`, because `b` exists too.
         ("get conf/m\t\tb\r", "get conf/many/b\ny\n"),
         ("ls conf/zone --keys\t\r", "ls conf/zone --keys-only\nconf/zone\n\n"),
         ("vers\t\r", &format!("version\nios {}\n", env!("CARGO_PKG_VERSION"))),
@@ -190,7 +190,7 @@ fn the_tab_key_completes_keys_folder_by_folder() {
 
 #[test]
 fn command_under_a_lock_gets_an_error_when_it_reads_the_terminal() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let mut lock = cluster.command(&["lock"]);
     lock.args(["job", "--", "sh", "-c", "(read answer < /dev/tty) 2> /dev/null || echo there is no terminal"]);
     let mut terminal = Terminal::start(&lock, cluster.root.path());
@@ -214,7 +214,7 @@ fn ctrl_c_ends_the_interactive_client_after_a_program_has_run() {
 
 #[test]
 fn keys_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let (key, value) = (&b"k\x1b]0;x\x07\xff"[..], &b"v\x1b[2J\xc2\x9b\r\nforged"[..]);
     let lease = cluster.ios(&["lease", "grant", "1h"]);
     let ios = |line: &str| {
@@ -335,7 +335,7 @@ fn screen(bytes: &[u8]) -> String {
     let mut column = 0;
     let mut characters = text.chars().peekable();
     while let Some(character) = characters.next() {
-        let line = lines.last_mut().expect("there is always one");
+        let line = lines.last_mut().expect("there is always a line");
         match character {
             '\u{1b}' if characters.next_if_eq(&'[').is_some() => {
                 let mut digits = String::new();
@@ -369,7 +369,7 @@ fn screen(bytes: &[u8]) -> String {
 
 #[test]
 fn single_commands_report_their_outcome() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let run = |arguments: &[&str]| {
         let output = cluster.command(arguments).output().unwrap();
         (String::from_utf8(output.stdout).unwrap(), output.status.code().unwrap())
@@ -418,15 +418,15 @@ fn a_command_transfers_the_leadership() {
         reported.0.contains(&format!("leadership was not transferred: n{old} leads already")) && reported.1 == Some(4),
         "{reported:?}"
     );
-    let names_caller =
+    let logs_caller =
         |line: &str| ["administration requested", "127.0.0.1:", "(ios)"].iter().all(|part| line.contains(part));
-    eventually("the log names the caller", || cluster.log(old).lines().any(names_caller));
+    eventually("the log identifies the caller", || cluster.log(old).lines().any(logs_caller));
     let reported = transfer(&["--to", "9"]);
     assert!(reported.0.contains("n9 is not a member") && reported.1 == Some(4), "{reported:?}");
     cluster.ios(&["put", "k", "v"]);
     assert_eq!(transfer(&["--to", &new.to_string()]), (format!("n{new} leads\n"), Some(0)));
     assert_eq!(cluster.leader(), new);
-    // The endpoint of a single follower is enough, because the follower names the leader.
+    // The endpoint of a single follower is enough, because the follower refers the client to the leader.
     let follower = cluster.client_address(old).to_string();
     let reported = transfer(&["--endpoints", &follower, "-o", "json"]);
     assert!(reported.0.starts_with("{\"leader\":") && reported.1 == Some(0), "{reported:?}");
@@ -468,7 +468,7 @@ fn an_unreachable_cluster_and_a_lost_quorum_have_different_exit_codes() {
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
     let (code, reported) = put(&cluster);
-    // If the last member still led when it got the request, the outcome is unknown.
+    // If the surviving member was still the leader when it got the request, the outcome is unknown.
     assert!([5, 6].contains(&code), "{reported}");
     let output = cluster.command(&["status"]).output().unwrap();
     assert_eq!(output.status.code(), Some(8), "{}", String::from_utf8_lossy(&output.stdout));

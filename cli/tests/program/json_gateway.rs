@@ -44,10 +44,10 @@ fn a_watch_in_json_gets_events_as_they_come() {
     let mut printed = String::new();
     let mut wait_for = |text: &str| {
         while !printed.contains(text) {
-            let mut piece = [0; 1024];
-            let length = watch.read(&mut piece).unwrap();
+            let mut buffer = [0; 1024];
+            let length = watch.read(&mut buffer).unwrap();
             assert!(length > 0, "the watch has ended: {printed}");
-            printed += str::from_utf8(&piece[..length]).unwrap();
+            printed += str::from_utf8(&buffer[..length]).unwrap();
         }
     };
     wait_for(r#""created":true}}"#);
@@ -58,13 +58,16 @@ fn a_watch_in_json_gets_events_as_they_come() {
 /// `kubeadm` 1.34 reads `/version`, and refuses anything below 3.5.24.
 #[test]
 fn the_version_of_etcd_is_current_and_can_be_set() {
-    for (settings, version, of_cluster) in
+    for (settings, version, cluster_version) in
         [("", "3.5.30", "3.5.0"), ("[node]\netcd_version = '3.6.5'", "3.6.5", "3.6.0")]
     {
         let cluster = Cluster::start(1, settings);
         cluster.leader();
         let (_, page) = get(cluster.etcd_address(0), "/version");
-        assert!(page.starts_with(&format!(r#"{{"etcdserver":"{version}","etcdcluster":"{of_cluster}","#)), "{page}");
+        assert!(
+            page.starts_with(&format!(r#"{{"etcdserver":"{version}","etcdcluster":"{cluster_version}","#)),
+            "{page}"
+        );
         let (_, status) = post(cluster.etcd_address(0), "/v3/maintenance/status", "{}");
         assert!(status.contains(&format!(r#""version":"{version}""#)), "{status}");
     }

@@ -8,10 +8,10 @@ use std::{
     process::{Output, Stdio},
 };
 
-/// Enough for a list that takes more than two replies.
+/// Enough keys that listing them takes more than two replies.
 const KEYS: usize = 100_000;
 
-fn single() -> Cluster {
+fn one_member_cluster() -> Cluster {
     let cluster = Cluster::start(1, "");
     cluster.leader();
     cluster
@@ -45,7 +45,7 @@ fn fill(cluster: &Cluster) {
 
 #[test]
 fn binary_values_round_trip_through_files_and_pipes() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let bytes: Vec<u8> = (0..=255).chain(*b"\r\n\n").collect();
     let file = cluster.root.path().join("value");
     fs::write(&file, &bytes).unwrap();
@@ -73,7 +73,7 @@ fn binary_values_round_trip_through_files_and_pipes() {
 
 #[test]
 fn failed_output_is_an_error() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     cluster.ios(&["put", "key", "value"]);
     let full = File::options().write(true).open("/dev/full").unwrap();
     let output = cluster.command(&["get", "key"]).stdout(full).output().unwrap();
@@ -94,7 +94,7 @@ fn failed_output_is_an_error() {
 
 #[test]
 fn list_longer_than_a_reply_is_complete_in_every_interface() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     fill(&cluster);
     let expected: String = (0..KEYS).map(|key| format!("k{key:05}, {key}\n")).collect();
     let (listed, stderr, code) = ios(&cluster, &["ls"]);
@@ -114,13 +114,13 @@ fn list_longer_than_a_reply_is_complete_in_every_interface() {
     http.write_all(b"GET /request/print HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = String::new();
     http.read_to_string(&mut answer).unwrap();
-    let is_whole = answer.lines().filter(|line| line.starts_with('k')).count() == KEYS;
-    assert!(is_whole || !answer.split(' ').nth(1).unwrap().starts_with('2'), "{:.200}", answer);
+    let is_complete = answer.lines().filter(|line| line.starts_with('k')).count() == KEYS;
+    assert!(is_complete || !answer.split(' ').nth(1).unwrap().starts_with('2'), "{:.200}", answer);
 }
 
 #[test]
 fn lists_counts_and_deletions_are_limited_to_a_prefix() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     fill(&cluster);
     let check = |arguments: &[&str], expected: &str| {
         assert_eq!(ios(&cluster, arguments), (expected.to_owned(), String::new(), 0), "{arguments:?}");
@@ -148,12 +148,12 @@ fn lists_counts_and_deletions_are_limited_to_a_prefix() {
 
 #[test]
 fn paginated_list_is_consistent() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     fill(&cluster);
     let mut writer = cluster.command(&[]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut lines = writer.stdin.take().unwrap();
-    // Both keys always have the same value. The writing thread ends when the client process does.
-    let writing = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
+    // Both keys always have the same value. The writer thread ends when the client process does.
+    let writer_thread = std::thread::spawn(move || while lines.write_all(b"incr a; incr z\n").is_ok() {});
     let mut seen = Vec::new();
     while seen.len() < 3 {
         let (stdout, stderr, code) = ios(&cluster, &["ls"]);
@@ -165,12 +165,12 @@ fn paginated_list_is_consistent() {
     }
     writer.kill().unwrap();
     writer.wait().unwrap();
-    writing.join().unwrap();
+    writer_thread.join().unwrap();
 }
 
 #[test]
 fn a_key_is_created_once() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let create = |value| ios(&cluster, &["cas", "--absent", "lock", value]);
     assert_eq!(create("me"), ("true\n".to_owned(), String::new(), 0));
     let stderr = "not written: the key exists, since revision 2\n".to_owned();
@@ -180,7 +180,7 @@ fn a_key_is_created_once() {
 
 #[test]
 fn the_examples_in_the_help_run() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     let root = cluster.root.path();
     fs::write(root.join("photo.png"), b"\x89PNG\r\n").unwrap();
     let mut script = "set -e\n".to_owned();
@@ -202,7 +202,7 @@ fn the_examples_in_the_help_run() {
     ] {
         let help = cluster.ios(&[&command.split(' ').collect::<Vec<_>>()[..], &["--help"]].concat());
         let examples = help.lines().skip(1).take_while(|line| line.starts_with("  "));
-        // The examples that need an etcd are left to the tests of `ios import --etcd`.
+        // The examples that need etcd are covered by the tests of `ios import --etcd`.
         let examples: Vec<&str> = examples.map(str::trim).filter(|example| !example.contains("--etcd")).collect();
         assert!(!examples.is_empty(), "{help}");
         script.push_str("ios put greeting hello; ios put -- -key-that-begins-with-a-hyphen 1\n");
@@ -225,7 +225,7 @@ fn the_examples_in_the_help_run() {
 
 #[test]
 fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() {
-    let cluster = single();
+    let cluster = one_member_cluster();
     cluster.ios(&["txn", "set a/1 x; set a/2 y; set b z; set c w"]);
     let run = |line: &str| ios(&cluster, &line.split(' ').map(|word| word.trim_matches('\'')).collect::<Vec<_>>());
     for line in ["del --prefix", "del '' --prefix", "del --prefix=", "del --prefix=true", "del a --prefix=b"] {
@@ -265,11 +265,11 @@ fn prefix_works_as_a_flag_or_with_a_value_and_an_empty_prefix_deletes_nothing() 
 
 #[test]
 fn leader_export_and_recover_print_json() {
-    let mut cluster = single();
+    let mut cluster = one_member_cluster();
     let json = |text: &str| serde_json::from_str::<serde_json::Value>(text.lines().next().unwrap()).unwrap();
-    let nobody = run(&cluster, &["leader", "e", "-o", "json"], b"");
-    assert_eq!(nobody.status.code(), Some(3));
-    assert_eq!(json(str::from_utf8(&nobody.stdout).unwrap())["found"], false);
+    let no_leader = run(&cluster, &["leader", "e", "-o", "json"], b"");
+    assert_eq!(no_leader.status.code(), Some(3));
+    assert_eq!(json(str::from_utf8(&no_leader.stdout).unwrap())["found"], false);
     cluster.ios(&["put", "e/1", "me", "--lease", cluster.ios(&["lease", "grant", "1h"]).trim()]);
     let leader = json(&cluster.ios(&["leader", "e", "-o", "json"]));
     assert!(leader["value"] == "me" && leader["key"] == "e/1" && leader["token"].is_u64(), "{leader}");

@@ -2,7 +2,7 @@
 
 use crate::{fixture::Cluster, members::Load};
 
-/// Restarts a member with a program that supports this level.
+/// Restarts a member so that it supports the feature level `level`.
 fn restart(cluster: &mut Cluster, id: u8, level: u8) {
     cluster.kill(id);
     cluster.start_member_after(id, &format!("export IOS_NODE_LEVEL={level}"));
@@ -19,8 +19,8 @@ fn downgrade_works_until_the_level_is_raised() {
         restart(&mut cluster, id, level);
         let refused = cluster.command(&["cluster", "upgrade", "--timeout", "1500ms"]).output().unwrap();
         let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-        let is_old = why.contains("is too old") || why.contains("must not use level 2");
-        assert!(refused.status.code() == Some(4) && is_old, "{why}");
+        let blames_old_member = why.contains("is too old") || why.contains("must not use level 2");
+        assert!(refused.status.code() == Some(4) && blames_old_member, "{why}");
         cluster.ios(&["cluster", "set", &format!("window={}", 10 + id + 20 * level)]);
     }
     restart(&mut cluster, 2, 2);

@@ -58,21 +58,21 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
         cluster.kill(leader);
         clients.wait_for_progress();
         cluster.start_member(leader);
-        eventually("the killed member follows", || {
+        eventually("the killed member rejoins", || {
             cluster.status(leader).is_some_and(|status| status.leader.is_some() && status.incarnation.0 > 1)
         });
     }
 
-    let (mut parts, kept) = clients.stop();
+    let (mut histories, kept) = clients.stop();
     (0..3).for_each(|id| cluster.signal(id, Signal::KILL));
     (0..3).for_each(|id| _ = cluster.wait(id));
     (0..3).for_each(|id| cluster.start_member(id));
-    let (last, found) = read_everything(&cluster.client_addresses());
-    parts.push(last);
+    let (final_history, found) = read_everything(&cluster.client_addresses());
+    histories.push(final_history);
 
     let lost: Vec<&String> = kept.iter().filter(|key| !found.contains(key)).collect();
-    assert!(lost.is_empty(), "acknowledged and gone: {lost:?}");
-    let history = History::merge(parts, &LeftOut::default());
+    assert!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
+    let history = History::merge(histories, &LeftOut::default());
     let done =
         history.operations().iter().filter(|operation| matches!(operation.outcome, history::Outcome::Done { .. }));
     let (all, done) = (history.operations().len(), done.count());
@@ -101,7 +101,7 @@ impl Clients {
             let (stop, done) = (stop.clone(), done.clone());
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Acquire) {
-                    done.fetch_add(u64::from(worker.work()), Ordering::Release);
+                    done.fetch_add(u64::from(worker.run_one_request()), Ordering::Release);
                 }
                 (worker.history, worker.kept)
             })
@@ -109,7 +109,7 @@ impl Clients {
         Self { threads: threads.collect(), stop: stop.clone(), done: done.clone() }
     }
 
-    /// Waits until every client, on average, has got ten more answers.
+    /// Waits until every client, on average, has received ten more answers.
     fn wait_for_progress(&self) {
         let goal = self.done.load(Ordering::Acquire) + 10 * CLIENTS;
         eventually("clients get answers", || {
@@ -156,7 +156,7 @@ impl Worker {
     }
 
     /// Runs one random request. Returns whether it succeeded.
-    fn work(&mut self) -> bool {
+    fn run_one_request(&mut self) -> bool {
         self.count += 1;
         if self.count.is_multiple_of(10) {
             let key = format!("kept/{}/{}", self.number, self.count);
@@ -166,18 +166,18 @@ impl Worker {
             }
             return done;
         }
-        let request = self.choose();
+        let request = self.pick_request();
         self.ask(request)
     }
 
-    fn choose(&mut self) -> Vec<Verb> {
-        let key: Data = format!("k{}", self.below(5)).as_str().into();
+    fn pick_request(&mut self) -> Vec<Verb> {
+        let key: Data = format!("k{}", self.random(5)).as_str().into();
         let value: Data = format!("{}-{}", self.number, self.count).as_str().into();
-        match self.below(20) {
+        match self.random(20) {
             0..7 => vec![Verb::Get { key }],
             7..12 => vec![Verb::Put { key, value }],
             12..15 => {
-                let expected = format!("{}-{}", self.below(CLIENTS), self.count.saturating_sub(self.below(5)));
+                let expected = format!("{}-{}", self.random(CLIENTS), self.count.saturating_sub(self.random(5)));
                 vec![Verb::Cas { key, expected: Some(expected.as_str().into()), value }]
             }
             15 => vec![Verb::Delete { key }],
@@ -203,7 +203,7 @@ impl Worker {
         done
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
+    fn random(&mut self, limit: u64) -> u64 {
         self.chance = self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.chance >> 33) % limit
     }
@@ -214,7 +214,7 @@ fn read_everything(addresses: &[String]) -> (History, Vec<String>) {
     let mut reader = Worker::new(CLIENTS, addresses);
     let begun = Instant::now();
     while !reader.ask(vec![Verb::list("", u32::MAX)]) {
-        assert!(begun.elapsed() < TIMEOUT, "the cluster does not come back");
+        assert!(begun.elapsed() < TIMEOUT, "the cluster does not recover");
     }
     let operations = reader.history.operations();
     let history::Outcome::Done { answers, .. } = &operations.last().unwrap().outcome else { unreachable!() };

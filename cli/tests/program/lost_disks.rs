@@ -45,12 +45,12 @@ fn a_replacement_continues_after_a_restart() {
     cluster.ios(&["put", "a", "1"]);
     let (lost, _) = lose_follower(&mut cluster);
     cluster.start_new_disk(lost, &[]);
-    eventually("the new disk waits for its vote", || listed(&cluster, &["learner"]) == [lost]);
+    eventually("the new disk is a learner", || listed(&cluster, &["learner"]) == [lost]);
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
     // If the `JOINING` file remained, this disk would try to become a voter again after a later replacement.
-    eventually("it is no longer marked as new", || !Directory::is_joining(&cluster.data(lost)));
+    eventually("the disk is no longer joining", || !Directory::is_joining(&cluster.data(lost)));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn a_replaced_disk_does_not_ask_to_become_a_voter_again() {
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(&old, cluster.data(id)).unwrap();
     cluster.start_new_disk(id, &["--replace"]);
-    assert_eq!(cluster.wait(id), Some(0), "it learns of its removal, and stops");
+    assert_eq!(cluster.wait(id), Some(0), "the old disk learns of its removal, and the member stops");
     assert_eq!(cluster.log(id).matches("which may be destroyed").count(), 1);
 }
 
@@ -103,9 +103,9 @@ fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
     let command = format!("ios serve --id {id} --config FILE --data DIR --join HOST:PORT");
     assert!(refused.status.code() == Some(4) && why.contains(&command), "{why}");
     cluster.start_new_disk(lost, &[]);
-    eventually("the new disk waits for its vote", || listed(&cluster, &["learner"]) == [lost]);
+    eventually("the new disk is a learner", || listed(&cluster, &["learner"]) == [lost]);
     assert_eq!(cluster.status(lost).unwrap().role, Role::Learner);
-    eventually("it is up to date", || replace(&cluster).status.success());
+    eventually("the new disk has caught up", || replace(&cluster).status.success());
     commits_with(&mut cluster, lost, leader);
 }
 
@@ -113,9 +113,9 @@ fn an_operator_decides_when_a_new_disk_becomes_a_voter() {
 fn a_disk_that_is_in_use_is_not_replaced() {
     let cluster = Cluster::start(3, "");
     let other = ((cluster.leader() + 1) % 3).to_string();
-    let running = cluster.client_address(cluster.leader()).to_string();
+    let leader_address = cluster.client_address(cluster.leader()).to_string();
     let data = cluster.root.path().join("new");
-    let mut serve = cluster.command(&["serve", "--id", &other, "--join", &running, "--replace"]);
+    let mut serve = cluster.command(&["serve", "--id", &other, "--join", &leader_address, "--replace"]);
     let refused = serve.arg("--data").arg(&data).output().unwrap();
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(4) && why.contains("still runs, with another data directory"), "{why}");

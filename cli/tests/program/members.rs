@@ -25,10 +25,10 @@ impl Load {
         let store = Store::new(cluster.client_addresses(), Duration::from_secs(30)).unwrap();
         store.put(b"count", b"0").unwrap();
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
+        let client_stop = Arc::clone(&stop);
         let client = thread::spawn(move || {
             let mut count = 0u64;
-            while !stopped.load(Ordering::Relaxed) {
+            while !client_stop.load(Ordering::Relaxed) {
                 let (old, new) = (count.to_string(), (count + 1).to_string());
                 assert!(store.compare_and_set("count", old, new).unwrap(), "at {count}");
                 count += 1;
@@ -47,7 +47,7 @@ impl Load {
     }
 }
 
-/// The column DISK of the table that `ios member ls` prints.
+/// The DISK column of the table that `ios member ls` prints.
 pub fn disks(table: &str) -> Vec<String> {
     table.lines().skip(1).filter_map(|row| row.split_whitespace().nth(1)).map(str::to_owned).collect()
 }
@@ -67,7 +67,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
     let mut cluster = Cluster::start(3, "");
     let load = Load::start(&cluster);
     assert_eq!([join(&mut cluster), join(&mut cluster)], [3, 4]);
-    eventually("the doctor knows", || doctor(&cluster).contains("`ios member add 3 --endpoints"));
+    eventually("doctor advises adding n3", || doctor(&cluster).contains("`ios member add 3 --endpoints"));
     assert!(cluster.ios(&["member", "add", "3", "4"]).contains("n4 is a member now"));
     assert!(cluster.ios(&["member", "add", "3"]).contains("n3 is a member already"));
     assert_eq!(voters(&cluster), [0, 1, 2, 3, 4]);
@@ -84,12 +84,12 @@ fn a_cluster_grows_to_five_and_shrinks_to_three_without_its_leader() {
     // The configuration file still lists the removed members.
     cluster.ios(&["health"]);
     leaving.into_iter().for_each(|id| cluster.remove_machine(id));
-    let staying = voters(&cluster);
-    assert!(staying.len() == 3 && leaving.iter().all(|id| !staying.contains(id)), "{staying:?}");
+    let remaining = voters(&cluster);
+    assert!(remaining.len() == 3 && leaving.iter().all(|id| !remaining.contains(id)), "{remaining:?}");
 
     // Any two of the three members form a quorum. Each restarts with a configuration file that lists the current
     // members.
-    for id in staying {
+    for id in remaining {
         cluster.kill(id);
         cluster.ios(&["put", "a", "1"]);
         cluster.start_member(id);
@@ -131,7 +131,7 @@ fn every_member_moves_to_other_ports() {
         cluster.kill(id);
         cluster.edit_config(|text| text.replace(&old[0].to_string(), &peer).replace(&old[1].to_string(), &client));
         cluster.start_member(id);
-        eventually("it is back", || !cluster.ios(&["member", "ls"]).contains(" - "));
+        eventually("the member has rejoined", || !cluster.ios(&["member", "ls"]).contains(" - "));
     }
     load.finish(&cluster);
     idle.put(b"idle", b"after").unwrap();
@@ -142,9 +142,9 @@ fn every_member_moves_to_other_ports() {
     cluster.edit_config(|text| text.replace(&old, &new));
     cluster.start_member(2);
     let advice = format!("`ios member move 2 --client {new}`");
-    eventually("the doctor knows", || doctor(&cluster).contains(&advice));
+    eventually("doctor advises the move", || doctor(&cluster).contains(&advice));
     cluster.ios(&["member", "move", "2", "--client", &new]);
-    eventually("all is well", || !doctor(&cluster).contains("wrong"));
+    eventually("doctor no longer complains", || !doctor(&cluster).contains("wrong"));
 }
 
 #[test]

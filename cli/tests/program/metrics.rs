@@ -9,14 +9,14 @@ use std::{
 };
 
 /// Whether a name is valid in Prometheus.
-fn is_name(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     let mut letters = name.chars();
-    let first = letters.next().is_some_and(|letter| letter.is_ascii_lowercase());
-    first && letters.all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_')
+    let starts_with_letter = letters.next().is_some_and(|letter| letter.is_ascii_lowercase());
+    starts_with_letter && letters.all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_')
 }
 
-/// Checks the line of a sample and splits it into name, labels and value.
-fn sample(line: &str) -> (&str, &str, f64) {
+/// Validates a sample line and splits it into name, labels and value.
+fn parse_sample(line: &str) -> (&str, &str, f64) {
     let (series, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no sample: {line}"));
     let value = value.parse().unwrap_or_else(|_| panic!("no number: {line}"));
     let Some((name, labels)) = series.split_once('{') else { return (series, "", value) };
@@ -24,7 +24,7 @@ fn sample(line: &str) -> (&str, &str, f64) {
     for label in labels.split(',') {
         let (label, text) = label.split_once('=').unwrap_or_else(|| panic!("no label: {line}"));
         let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).expect("a quoted value");
-        assert!(is_name(label) && !text.contains(['"', '\\']), "{line}");
+        assert!(is_valid_name(label) && !text.contains(['"', '\\']), "{line}");
     }
     (name, labels, value)
 }
@@ -33,7 +33,7 @@ fn sample(line: &str) -> (&str, &str, f64) {
 type Families = BTreeMap<String, (String, BTreeMap<String, f64>)>;
 
 /// Checks every line of a page and parses it.
-fn read_metrics(page: &str) -> Families {
+fn parse_metrics(page: &str) -> Families {
     let mut families = Families::new();
     let mut current = String::new();
     assert!(page.ends_with('\n'));
@@ -41,22 +41,23 @@ fn read_metrics(page: &str) -> Families {
     while let Some(line) = lines.next() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, text) = help.split_once(' ').unwrap();
-            let is_ours = ["ios_", "process_"].iter().any(|start| name.starts_with(start));
-            assert!(is_name(name) && is_ours && text.ends_with('.'), "{line}");
-            let kind = lines.next().unwrap().strip_prefix(&format!("# TYPE {name} ")).expect("its type follows");
+            let is_ours = ["ios_", "process_"].iter().any(|prefix| name.starts_with(prefix));
+            assert!(is_valid_name(name) && is_ours && text.ends_with('.'), "{line}");
+            let kind = lines.next().unwrap().strip_prefix(&format!("# TYPE {name} ")).expect("TYPE follows HELP");
             assert!(["gauge", "counter", "histogram"].contains(&kind), "{line}: {kind}");
             assert_eq!(kind == "counter", name.ends_with("_total"), "{name} is a {kind}");
             current = name.to_owned();
-            let before = families.insert(current.clone(), (kind.to_owned(), BTreeMap::new()));
-            assert!(before.is_none(), "{name} comes twice");
+            let previous = families.insert(current.clone(), (kind.to_owned(), BTreeMap::new()));
+            assert!(previous.is_none(), "{name} appears twice");
             continue;
         }
-        let (name, labels, value) = sample(line);
-        let (kind, samples) = families.get_mut(&current).expect("a family comes first");
-        let part = name.strip_prefix(&current).unwrap_or_else(|| panic!("{line} is in the midst of {current}"));
-        let fits = if kind == "histogram" { ["_bucket", "_sum", "_count"].contains(&part) } else { part.is_empty() };
-        assert!(fits, "{line}");
-        assert!(samples.insert(format!("{part}{labels}"), value).is_none(), "{line} comes twice");
+        let (name, labels, value) = parse_sample(line);
+        let (kind, samples) = families.get_mut(&current).expect("a family header precedes its samples");
+        let suffix = name.strip_prefix(&current).unwrap_or_else(|| panic!("{line} is in the midst of {current}"));
+        let is_valid_suffix =
+            if kind == "histogram" { ["_bucket", "_sum", "_count"].contains(&suffix) } else { suffix.is_empty() };
+        assert!(is_valid_suffix, "{line}");
+        assert!(samples.insert(format!("{suffix}{labels}"), value).is_none(), "{line} appears twice");
     }
     families
 }
@@ -66,7 +67,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     let (cluster, address) = single();
     let (code, page) = get(address, "/metrics");
     assert_eq!(code, 200);
-    let before = read_metrics(&page);
+    let before = parse_metrics(&page);
     assert!(before.values().all(|(kind, samples)| !samples.is_empty() || kind == "counter"), "{page}");
     // Sends requests over HTTP and over the native protocol.
     for value in 0..5 {
@@ -74,26 +75,26 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
     assert_eq!(cluster.ios(&["put", "A", "6"]), "OK\n");
     assert_eq!(cluster.ios(&["get", "A"]), "6\n");
-    let after = read_metrics(&get(address, "/metrics").1);
-    let grew = |name: &str, part: &str| {
-        let value = |families: &Families| families[name].1.get(part).copied().unwrap_or_default();
+    let after = parse_metrics(&get(address, "/metrics").1);
+    let increase = |name: &str, series: &str| {
+        let value = |families: &Families| families[name].1.get(series).copied().unwrap_or_default();
         value(&after) - value(&before)
     };
-    assert_eq!(grew("ios_revision", ""), 6.0);
-    assert!(grew("ios_commit_index", "") >= 6.0);
-    assert!(grew("ios_events_total", "event=\"executed\"") >= 6.0);
-    assert!(grew("ios_disk_sync_duration_seconds", "_count") >= 5.0);
+    assert_eq!(increase("ios_revision", ""), 6.0);
+    assert!(increase("ios_commit_index", "") >= 6.0);
+    assert!(increase("ios_events_total", "event=\"executed\"") >= 6.0);
+    assert!(increase("ios_disk_sync_duration_seconds", "_count") >= 5.0);
     assert_eq!(after["ios_role"].1["role=\"leader\""], 1.0);
     assert_eq!(after["ios_role"].1["role=\"follower\""], 0.0);
     assert_eq!(after["ios_http_responses_total"].1["code=\"200\""], 6.0);
     for (kind, count) in [("write", 6.0), ("read", 1.0)] {
-        assert_eq!(grew("ios_request_duration_seconds", &format!("_countkind=\"{kind}\"")), count, "{kind}");
+        assert_eq!(increase("ios_request_duration_seconds", &format!("_countkind=\"{kind}\"")), count, "{kind}");
         assert_eq!(
-            grew("ios_request_duration_seconds", &format!("_bucketkind=\"{kind}\",le=\"+Inf\"")),
+            increase("ios_request_duration_seconds", &format!("_bucketkind=\"{kind}\",le=\"+Inf\"")),
             count,
             "{kind}"
         );
-        assert!(grew("ios_request_duration_seconds", &format!("_sumkind=\"{kind}\"")) > 0.0, "{kind}");
+        assert!(increase("ios_request_duration_seconds", &format!("_sumkind=\"{kind}\"")) > 0.0, "{kind}");
     }
     for name in
         ["ios_disk_free_bytes", "process_resident_memory_bytes", "process_open_fds", "process_start_time_seconds"]
@@ -102,7 +103,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
 }
 
-/// A page with every metric. The metric of HTTP responses appears only after the first response.
+/// A page with every metric. The HTTP response counter appears only after the first response.
 fn complete_page(address: SocketAddr) -> String {
     get(address, "/livez");
     get(address, "/metrics").1
@@ -120,15 +121,15 @@ fn manual_lists_all_metrics() {
         let label = series.split_once('=').map(|(label, _)| label).filter(|label| *label != "le");
         format!("| `{name}` | {kind}{} | {help} |\n", label.map_or(String::new(), |label| format!(" by `{label}`")))
     };
-    let rows: String = read_metrics(&page).into_iter().map(row).collect();
+    let rows: String = parse_metrics(&page).into_iter().map(row).collect();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations.md");
     let manual = fs::read_to_string(&path).unwrap();
     let (prose, _) = manual.split_once(HEADER).expect("the manual has the table");
     expect_test::expect_file![path].assert_eq(&format!("{prose}{HEADER}{rows}"));
 }
 
-/// The names of metrics in a text.
-fn names(text: &str) -> BTreeSet<&str> {
+/// The metric names that occur in `text`.
+fn metric_names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     words.filter(|word| word.starts_with("ios_") || word.starts_with("process_")).collect()
 }
@@ -139,19 +140,21 @@ fn alerts_and_dashboard_use_metrics_that_exist() {
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
     let (_cluster, address) = single();
     let page = complete_page(address);
-    let families = read_metrics(&page);
+    let families = parse_metrics(&page);
     let exists = |name: &str| {
-        let is_part = |part: &str| {
-            name.strip_suffix(part).and_then(|family| families.get(family)).is_some_and(|(kind, _)| kind == "histogram")
+        let is_histogram_series = |suffix: &str| {
+            name.strip_suffix(suffix)
+                .and_then(|family| families.get(family))
+                .is_some_and(|(kind, _)| kind == "histogram")
         };
         families.get(name).is_some_and(|(kind, _)| kind != "histogram")
-            || ["_bucket", "_sum", "_count"].iter().any(|part| is_part(part))
+            || ["_bucket", "_sum", "_count"].iter().any(|suffix| is_histogram_series(suffix))
     };
-    for (path, least) in [("deploy/alerts.yml", 10), ("deploy/dashboard.json", 10)] {
+    for (path, min_used) in [("deploy/alerts.yml", 10), ("deploy/dashboard.json", 10)] {
         let text = read(path);
-        let used = names(&text);
+        let used = metric_names(&text);
         let unknown: Vec<_> = used.iter().filter(|name| !exists(name)).collect();
-        assert!(unknown.is_empty() && used.len() >= least, "{path}: {unknown:?} of {used:?}");
+        assert!(unknown.is_empty() && used.len() >= min_used, "{path}: {unknown:?} of {used:?}");
     }
     serde_json::from_str::<serde_json::Value>(&read("deploy/dashboard.json")).unwrap();
 }

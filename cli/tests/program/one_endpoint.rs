@@ -18,7 +18,7 @@ fn follower_and_leader(cluster: &Cluster) -> (u8, u8) {
 }
 
 /// Runs the binary with the address of one member as its only endpoint.
-fn with_one_address(cluster: &Cluster, id: u8, arguments: &[&str]) -> Output {
+fn run_with_endpoint(cluster: &Cluster, id: u8, arguments: &[&str]) -> Output {
     let mut command = Command::new(IOS);
     clean(&mut command);
     let address = cluster.client_address(id).to_string();
@@ -29,8 +29,8 @@ fn with_one_address(cluster: &Cluster, id: u8, arguments: &[&str]) -> Output {
 fn one_shot_commands_at_a_follower_reach_the_leader() {
     let cluster = Cluster::start(3, "");
     let (follower, _) = follower_and_leader(&cluster);
-    assert_success(&with_one_address(&cluster, follower, &["put", "A", "1"]));
-    let output = with_one_address(&cluster, follower, &["get", "A"]);
+    assert_success(&run_with_endpoint(&cluster, follower, &["put", "A", "1"]));
+    let output = run_with_endpoint(&cluster, follower, &["get", "A"]);
     assert_success(&output);
     assert_eq!(String::from_utf8_lossy(&output.stdout), "1\n");
 }
@@ -41,10 +41,10 @@ fn client_with_one_endpoint_survives_its_loss_and_a_failover() {
     let (follower, leader) = follower_and_leader(&cluster);
     let address = cluster.client_address(follower).to_string();
     let mut client = Driver::new(&[address], ClientOptions::default().into()).unwrap();
-    let mut put = |when: &str| {
-        let put = Operation::put(b"A", when.as_bytes());
+    let mut put = |stage: &str| {
+        let put = Operation::put(b"A", stage.as_bytes());
         let outcome = client.call(Access::Write, encode(&[put]).unwrap(), Span::secs(15)).unwrap();
-        assert!(matches!(outcome, Outcome::Done { .. }), "{when}: {outcome:?}");
+        assert!(matches!(outcome, Outcome::Done { .. }), "{stage}: {outcome:?}");
     };
     put("at first");
     cluster.kill(leader);

@@ -14,9 +14,9 @@ fn permission_error_is_not_reported_as_disk_damage() {
     let (cluster, program) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
     let mut member = as_service(&program, &serve).stderr(std::process::Stdio::null()).spawn().unwrap();
-    let written = cluster.command(&["put", "a", "1", "--timeout", "15s"]).output();
+    let put_output = cluster.command(&["put", "a", "1", "--timeout", "15s"]).output();
     member.kill().and_then(|()| member.wait()).unwrap();
-    assert_success(&written.unwrap());
+    assert_success(&put_output.unwrap());
     for (file, mode, command) in [
         ("log/00000001.seg", 0o400, &serve[..]),
         ("log/00000001.seg", 0o000, &["fsck", "n0"]),
@@ -25,10 +25,10 @@ fn permission_error_is_not_reported_as_disk_damage() {
         ("log", 0o500, &serve),
     ] {
         let path = cluster.data(0).join(file);
-        let before = fs::metadata(&path).unwrap().permissions();
+        let original_permissions = fs::metadata(&path).unwrap().permissions();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         let (code, text) = code_and_text(&mut as_service(&program, command));
-        fs::set_permissions(&path, before).unwrap();
+        fs::set_permissions(&path, original_permissions).unwrap();
         let cause = format!("n0/{file} has the permissions {mode:03o}");
         assert!(code == 2 && text.contains("Permission denied") && text.contains(&cause), "{command:?}: {text}");
         assert!(!text.contains("input/output") && !text.contains("--replace"), "{text}");

@@ -18,8 +18,8 @@ const WRITES: usize = 60;
 fn a_member_killed_twice_reads_what_it_wrote_in_every_mode() {
     for (name, persistence) in Persistence::ALL {
         let section = if persistence == Persistence::None { "unsafe" } else { "journal" };
-        let small = "journal.segment_records = 16\njournal.segment_bytes = 40960\n";
-        let settings = format!("{small}{section}.persistence = \"{name}\"\n");
+        let small_segments = "journal.segment_records = 16\njournal.segment_bytes = 40960\n";
+        let settings = format!("{small_segments}{section}.persistence = \"{name}\"\n");
         let mut cluster = Cluster::start(1, &settings);
         let mut expected = String::new();
         for run in 0..3 {

@@ -48,7 +48,7 @@ fn store_page_transcripts_match() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 }
 
-/// The members of `docs/operations.md`. Dropping them kills their processes.
+/// The member processes that are started as in `docs/operations.md`. They are killed on drop.
 struct Members(Vec<Child>);
 
 impl Drop for Members {
@@ -64,19 +64,19 @@ impl Drop for Members {
 fn operations_page_bootstraps_a_cluster_and_replaces_a_disk() {
     let root = tempfile::tempdir().unwrap();
     let addresses: Vec<String> = (0..3).map(|_| own_address().to_string()).collect();
-    let on_this_host = |text: String| {
+    let localize = |text: String| {
         let machines = (1..).zip(&addresses);
         machines
             .fold(text, |text, (machine, address)| text.replace(&format!("10.0.0.{machine}:"), &format!("{address}:")))
     };
-    fs::write(root.path().join("ios.toml"), on_this_host(lines(OPERATIONS, "toml").join("\n"))).unwrap();
+    fs::write(root.path().join("ios.toml"), localize(lines(OPERATIONS, "toml").join("\n"))).unwrap();
     let commands: Vec<&str> =
         lines(OPERATIONS, "sh").into_iter().filter_map(|line| line.strip_prefix("ios ")).collect();
     let [init, serve, replace] = commands[..] else { panic!("not three commands: {commands:?}") };
     let data = |id| root.path().join(format!("n{id}"));
     let on_machine = |id: usize, line: &str| {
         let line = line.replace("--id 0", &format!("--id {id}")).replace("/var/lib/ios", data(id).to_str().unwrap());
-        ios(root.path(), &on_this_host(line))
+        ios(root.path(), &localize(line))
     };
     let mut members = Members(Vec::new());
     for id in 0..3 {
@@ -90,12 +90,12 @@ fn operations_page_bootstraps_a_cluster_and_replaces_a_disk() {
         crate::members::disks(&String::from_utf8_lossy(&output.stdout))
     };
     let before = disks();
-    let mut lost = members.0.pop().unwrap();
-    lost.kill().and_then(|()| lost.wait()).unwrap();
+    let mut lost_member = members.0.pop().unwrap();
+    lost_member.kill().and_then(|()| lost_member.wait()).unwrap();
     fs::remove_dir_all(data(2)).unwrap();
     members.0.push(on_machine(2, replace).stderr(Stdio::null()).spawn().unwrap());
     eventually("the new disk votes", || {
-        let now = disks();
-        now.len() == 3 && now.last() != before.last()
+        let current = disks();
+        current.len() == 3 && current.last() != before.last()
     });
 }

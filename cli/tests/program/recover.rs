@@ -19,9 +19,9 @@ fn run(cluster: &Cluster, line: &str) -> (String, i32) {
 }
 
 /// Runs a line that must succeed.
-fn succeed(cluster: &Cluster, line: &str) -> String {
-    let (printed, exit) = run(cluster, line);
-    assert_eq!(exit, 0, "{line}: {printed}");
+fn run_ok(cluster: &Cluster, line: &str) -> String {
+    let (printed, exit_code) = run(cluster, line);
+    assert_eq!(exit_code, 0, "{line}: {printed}");
     printed
 }
 
@@ -30,7 +30,7 @@ fn recover(cluster: &Cluster, arguments: &str) -> (String, i32) {
 }
 
 /// The commands that an `ios` command has printed as the next step.
-fn next(printed: &str) -> Vec<&str> {
+fn next_commands(printed: &str) -> Vec<&str> {
     printed.lines().filter_map(|line| line.strip_prefix("  ")).collect()
 }
 
@@ -45,10 +45,10 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         fs::remove_dir_all(cluster.data(id)).unwrap();
     }
     let page = lines(PAGE, "sh");
-    let [seal, build, without, moved, restore, _serve] = page[..] else { panic!("other commands: {page:?}") };
+    let [seal, build, accept_loss, move_data, restore, _serve] = page[..] else { panic!("other commands: {page:?}") };
     let data = |id: u8| cluster.data(id).display().to_string();
     let config = cluster.config().display().to_string();
-    let on = |id: u8, line: &str| {
+    let for_member = |id: u8, line: &str| {
         let line = line.replace("/var/lib/ios", &data(id)).replace("--id 0", &format!("--id {id}"));
         line.trim_start_matches("ios ").replace("--config ios.toml", &format!("--config {config}"))
     };
@@ -59,29 +59,32 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         doctor = String::from_utf8(printed).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
         doctor.contains("the data of n0,n1 is gone")
     });
-    let [first, second] = commands(&doctor)[..] else { panic!("{doctor}") };
-    assert!(first.ends_with(&on(2, seal)) && second.ends_with(&on(2, build)), "the page differs: {doctor}");
-    let printed = succeed(&cluster, first);
-    assert!(printed.contains("n2 is sealed") && next(&printed)[0].contains(&data(2)), "{printed}");
-    let (printed, exit) = run(&cluster, second);
+    let [seal_command, build_command] = commands(&doctor)[..] else { panic!("{doctor}") };
     assert!(
-        exit == 4 && printed.contains("acknowledged writes may be missing, because the disks of n0,n1"),
+        seal_command.ends_with(&for_member(2, seal)) && build_command.ends_with(&for_member(2, build)),
+        "the page differs: {doctor}"
+    );
+    let printed = run_ok(&cluster, seal_command);
+    assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
+    let (printed, exit_code) = run(&cluster, build_command);
+    assert!(
+        exit_code == 4 && printed.contains("acknowledged writes may be missing, because the disks of n0,n1"),
         "{printed}"
     );
     assert!(!cluster.root.path().join("recovered.ios").exists());
-    let last = on(2, without);
-    let go_on = next(&printed)[0];
-    assert!(go_on.ends_with(last.split_once(&config).unwrap().1), "the page differs: {printed}");
-    let printed = succeed(&cluster, go_on);
-    assert_eq!(next(&printed).len(), 3, "a command for each member: {printed}");
+    let documented = for_member(2, accept_loss);
+    let suggested = next_commands(&printed)[0];
+    assert!(suggested.ends_with(documented.split_once(&config).unwrap().1), "the page differs: {printed}");
+    let printed = run_ok(&cluster, suggested);
+    assert_eq!(next_commands(&printed).len(), 3, "a command for each member: {printed}");
 
     // The sealed member never starts again.
-    let serve = on(2, &format!("{} serve --id 0 --config ios.toml --data /var/lib/ios", IOS));
-    let (printed, exit) = run(&cluster, &serve);
-    assert!(exit == 10 && printed.contains("the data directory is sealed"), "{printed}");
-    succeed(&cluster, &on(2, moved));
+    let serve = for_member(2, &format!("{} serve --id 0 --config ios.toml --data /var/lib/ios", IOS));
+    let (printed, exit_code) = run(&cluster, &serve);
+    assert!(exit_code == 10 && printed.contains("the data directory is sealed"), "{printed}");
+    run_ok(&cluster, &for_member(2, move_data));
     for id in 0..3 {
-        succeed(&cluster, &format!("{} {}", IOS, on(id, restore)));
+        run_ok(&cluster, &format!("{} {}", IOS, for_member(id, restore)));
     }
     cluster.wait(2);
     (0..3).for_each(|id| cluster.start_member(id));
@@ -94,30 +97,30 @@ fn a_state_is_built_only_from_sealed_disks_and_while_no_other_member_runs() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "a", "1"]);
-    let refused = |cluster: &Cluster, arguments: &str, code: i32, why: &str| {
-        let (printed, exit) = recover(cluster, arguments);
-        assert!(exit == code && printed.contains(why), "{arguments}: {exit}: {printed}");
+    let assert_refused = |cluster: &Cluster, arguments: &str, code: i32, why: &str| {
+        let (printed, exit_code) = recover(cluster, arguments);
+        assert!(exit_code == code && printed.contains(why), "{arguments}: {exit_code}: {printed}");
         assert!(!cluster.root.path().join("new.ios").exists());
     };
-    refused(&cluster, "show n1", 2, "is in use by another process");
+    assert_refused(&cluster, "show n1", 2, "is in use by another process");
     cluster.kill(2);
     cluster.leader();
-    refused(&cluster, "seal n2", 4, "leads this cluster, so a quorum runs");
+    assert_refused(&cluster, "seal n2", 4, "leads this cluster, so a quorum runs");
     cluster.kill(1);
     eventually("there is no leader, so a disk can be sealed", || recover(&cluster, "seal n1").1 == 0);
-    refused(&cluster, "build n1 --to new.ios", 4, "--accept-loss --dead n0,n2");
-    refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0", 4, "--accept-loss --dead n0,n2");
-    refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0,n2", 4, "n0 at ");
-    refused(&cluster, "build n1 --to new.ios --dead n0,n2", 2, "--accept-loss");
+    assert_refused(&cluster, "build n1 --to new.ios", 4, "--accept-loss --dead n0,n2");
+    assert_refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0", 4, "--accept-loss --dead n0,n2");
+    assert_refused(&cluster, "build n1 --to new.ios --accept-loss --dead n0,n2", 4, "n0 at ");
+    assert_refused(&cluster, "build n1 --to new.ios --dead n0,n2", 2, "--accept-loss");
     cluster.kill(0);
     let (printed, _) = recover(&cluster, "show n0 n1");
     assert!(printed.contains("nothing acknowledged is missing"), "{printed}");
-    refused(&cluster, "build n0 n1 --to new.ios", 4, "the disk of n0 is not sealed");
+    assert_refused(&cluster, "build n0 n1 --to new.ios", 4, "the disk of n0 is not sealed");
     assert_eq!(recover(&cluster, "seal n0").1, 0);
-    assert!(succeed(&cluster, &format!("{IOS} inspect n0")).contains(", incarnation 1, sealed\n"));
-    assert!(succeed(&cluster, &format!("{IOS} fsck n0")).contains("nothing is wrong"));
-    refused(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
-    let (printed, exit) = recover(&cluster, "build n0 n1 --to new.ios");
-    assert!(exit == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
+    assert!(run_ok(&cluster, &format!("{IOS} inspect n0")).contains(", incarnation 1, sealed\n"));
+    assert!(run_ok(&cluster, &format!("{IOS} fsck n0")).contains("nothing is wrong"));
+    assert_refused(&cluster, "build n0 n0 --to new.ios", 2, "copies of one disk of n0");
+    let (printed, exit_code) = recover(&cluster, "build n0 n1 --to new.ios");
+    assert!(exit_code == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
     assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");
 }

@@ -30,13 +30,13 @@ use tokio::{
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn multi_thread() -> Runtime {
+fn multi_thread_runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap()
 }
 
 /// Runs a test as a spawned task, which must be `Send`, on each scheduler.
 fn on_both_schedulers<F: Future<Output = ()> + Send + 'static>(test: impl Fn() -> F) {
-    for runtime in [Builder::new_current_thread().enable_time().build().unwrap(), multi_thread()] {
+    for runtime in [Builder::new_current_thread().enable_time().build().unwrap(), multi_thread_runtime()] {
         let task = runtime.spawn(test());
         runtime.block_on(async { timeout(4 * TIMEOUT, task).await }).expect("the test hangs").unwrap();
     }
@@ -54,7 +54,7 @@ async fn wait_for_count(store: &Store, prefix: &str, count: u64) {
     }
 }
 
-async fn next_of<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
+async fn next_item<S: Stream + Unpin>(stream: &mut S) -> Option<S::Item> {
     poll_fn(|context| Pin::new(&mut *stream).poll_next(context)).await
 }
 
@@ -81,8 +81,8 @@ fn dropped_acquire_leaves_the_queue_and_dropped_guard_releases() {
         waiting.abort();
         wait_for_count(&store, "job/", 1).await;
         drop(guard);
-        // These futures are dropped at various stages: before the grant, in the queue, or when they have just got the
-        // lock.
+        // These futures are dropped at various stages: before the lease is granted, in the queue, or just after they
+        // acquire the lock.
         for millis in 0..20 {
             drop(timeout(Duration::from_millis(millis), lock.clone().acquire()).await);
         }
@@ -105,9 +105,9 @@ fn dropped_proclamation_does_not_affect_the_next_one() {
         let value = store.get(leadership.key()).await.unwrap().unwrap();
         assert_eq!((&*value.text(), value.modified, value.version), ("first", revision, 3));
         let mut leaders = election.observe().unwrap();
-        assert_eq!(next_of(&mut leaders).await.unwrap().unwrap().unwrap().value, "first");
+        assert_eq!(next_item(&mut leaders).await.unwrap().unwrap().unwrap().value, "first");
         assert!(leadership.resign().await);
-        assert_eq!(next_of(&mut leaders).await.unwrap().unwrap(), None);
+        assert_eq!(next_item(&mut leaders).await.unwrap().unwrap(), None);
     }
     let (_cluster, store) = one_member();
     on_both_schedulers(|| test(store.clone()));
@@ -123,7 +123,7 @@ fn slow_stream_gets_every_change_and_ends_with_its_store() {
             written.push(store.put(format!("big/{key}"), vec![b'v'; 100_000]).await.unwrap());
         }
         for revision in written {
-            assert_eq!(next_of(&mut watch).await.unwrap().unwrap().revision, revision);
+            assert_eq!(next_item(&mut watch).await.unwrap().unwrap().revision, revision);
         }
         assert!(poll_once(watch.next()).await.is_none());
         store.close().await;
@@ -162,12 +162,12 @@ async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String
     let (mut rng, mut writes) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
     while !load.stop.load(Ordering::Relaxed) {
         let key = format!("w/{seed}/{}", writes.len());
-        let moment = Duration::from_micros(rng.random_range(0..20_000));
+        let delay = Duration::from_micros(rng.random_range(0..20_000));
         let result = match rng.random_range(0..10) {
             0 => Some(store.increment(&key, 1).await),
-            1..4 => Some(store.with_timeout(moment).increment(&key, 1).await),
+            1..4 => Some(store.with_timeout(delay).increment(&key, 1).await),
             4..6 => poll_once(store.increment(&key, 1)).await,
-            _ => timeout(moment, store.increment(&key, 1)).await.ok(),
+            _ => timeout(delay, store.increment(&key, 1)).await.ok(),
         };
         let observed = match result.map(|result| result.map_err(|error| error.effect())) {
             Some(Ok(_) | Err(Effect::Done)) => Observed::Acknowledged,
@@ -177,7 +177,7 @@ async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String
         };
         load.acknowledged.fetch_add(usize::from(observed == Observed::Acknowledged), Ordering::Relaxed);
         writes.push((key, observed));
-        sleep(moment).await;
+        sleep(delay).await;
     }
     store.increment(format!("last/{seed}"), 1).await.expect("a write after the failovers succeeds");
     writes
@@ -185,7 +185,7 @@ async fn write_and_drop(store: Store, seed: u64, load: Arc<Load>) -> Vec<(String
 
 #[test]
 fn dropped_futures_lose_and_repeat_no_write_during_failovers() {
-    let (mut cluster, runtime, load) = (Cluster::start(3, ""), multi_thread(), Arc::new(Load::default()));
+    let (mut cluster, runtime, load) = (Cluster::start(3, ""), multi_thread_runtime(), Arc::new(Load::default()));
     let store = Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
     let tasks: Vec<_> = (0..32).map(|seed| runtime.spawn(write_and_drop(store.clone(), seed, load.clone()))).collect();
     let wait_for_writes = || {

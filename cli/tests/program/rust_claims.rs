@@ -1,4 +1,4 @@
-//! Locks, elections, semaphores and kept leases of the Rust client, as described in `docs/rust-client.md`.
+//! Locks, elections, semaphores and lease keep-alive of the Rust client, as described in `docs/rust-client.md`.
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::{Leader, LeaseState, Operation, Store, StoreError, Transaction};
@@ -16,13 +16,17 @@ fn one_member() -> (Cluster, Store) {
 fn a_lock_excludes_others_and_its_fence_fails_after_release() {
     let (_cluster, store) = one_member();
     let first = store.lock("job").acquire().unwrap();
-    assert!(matches!(first.state(), LeaseState::Held(left) if left > Duration::from_secs(5)), "{:?}", first.state());
+    assert!(
+        matches!(first.state(), LeaseState::Held(remaining) if remaining > Duration::from_secs(5)),
+        "{:?}",
+        first.state()
+    );
     let refused = store.lock("job").within(Duration::from_millis(200)).acquire().unwrap_err();
     assert!(matches!(&refused, StoreError::NotObtained(why) if why.contains("is ahead")), "{refused}");
     let (key, token) = (first.key().to_vec(), first.token());
     let write = |value| Transaction::new().when(first.condition()).then(Operation::put("guarded", value));
     assert!(store.commit(&write("1")).unwrap().succeeded);
-    let late = {
+    let stale_fence = {
         let condition = iosdb_client::Fence { key: key.into(), token };
         thread::scope(|scope| {
             let waiting = scope.spawn(|| store.lock("job").acquire().unwrap());
@@ -32,7 +36,7 @@ fn a_lock_excludes_others_and_its_fence_fails_after_release() {
         });
         condition
     };
-    let write = Transaction::new().when(late.compare()).then(Operation::put("guarded", "2"));
+    let write = Transaction::new().when(stale_fence.compare()).then(Operation::put("guarded", "2"));
     assert!(!store.commit(&write).unwrap().succeeded);
     eventually("a dropped lock leaves nothing", || store.range("job/").count().unwrap() == 0);
 }
@@ -125,7 +129,7 @@ fn an_election_shows_its_leaders_one_after_the_other() {
 #[test]
 fn keep_alive_renews_a_lease_until_it_or_its_store_is_dropped() {
     let (cluster, store) = one_member();
-    let other = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
+    let other_store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
     let put = |store: &Store, key: &[u8], lease| {
         store.commit(&Transaction::new().then(Operation::put_with_lease(key, b"here", lease))).unwrap();
     };
@@ -139,5 +143,5 @@ fn keep_alive_renews_a_lease_until_it_or_its_store_is_dropped() {
     let lease = store.keep_lease(Duration::from_secs(60)).unwrap();
     put(&store, b"b", lease.id());
     store.close();
-    assert_eq!((lease.state(), other.get(b"b").unwrap()), (LeaseState::Lost, None));
+    assert_eq!((lease.state(), other_store.get(b"b").unwrap()), (LeaseState::Lost, None));
 }

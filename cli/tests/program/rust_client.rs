@@ -14,8 +14,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-fn is_shared<T: Send + Sync>(shared: T) -> T {
-    shared
+fn assert_send_sync<T: Send + Sync>(value: T) -> T {
+    value
 }
 
 #[test]
@@ -23,7 +23,7 @@ fn basic_calls_return_plain_values() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
     // One endpoint is enough.
-    let store = is_shared(Store::new([cluster.client_address(2)], TIMEOUT).unwrap());
+    let store = assert_send_sync(Store::new([cluster.client_address(2)], TIMEOUT).unwrap());
     assert_eq!(store.get("a").unwrap(), None);
     let first = store.put("a", "1").unwrap();
     let value = store.get("a").unwrap().unwrap();
@@ -65,7 +65,7 @@ fn changes_arrive_in_order_without_a_gap_though_the_leader_dies() {
     store.put("conf/a", "before").unwrap();
     let changes = store.watch("conf/").unwrap();
     let first = store.put("conf/a", "0").unwrap();
-    let again = store.watch_from("conf/a", first).unwrap();
+    let replay = store.watch_from("conf/a", first).unwrap();
     for number in 1..200 {
         if number % 50 == 0 {
             let leader = cluster.leader();
@@ -84,8 +84,8 @@ fn changes_arrive_in_order_without_a_gap_though_the_leader_dies() {
     assert!(seen.len() > 190 && seen.is_sorted_by_key(|value| str::from_utf8(value).unwrap().parse::<u32>().unwrap()));
     drop(store.watch_from("conf/", first).unwrap());
     store.delete("conf/a").unwrap();
-    let mut again = again.skip(seen.len());
-    assert_eq!(again.next().unwrap().unwrap().value, None);
+    let mut replay = replay.skip(seen.len());
+    assert_eq!(replay.next().unwrap().unwrap().value, None);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn without_a_quorum_a_call_times_out_and_reports_its_effect() {
     (0..3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
     let error = store.put("a", "2").unwrap_err();
     assert!(matches!(error, StoreError::Unknown(_) | StoreError::NotDone(_) | StoreError::Unreachable(_)), "{error}");
-    assert_eq!(store.get("a").unwrap_err().effect(), Effect::NotDone, "a read does nothing, so it is never unknown");
+    assert_eq!(store.get("a").unwrap_err().effect(), Effect::NotDone, "a read never has an unknown effect");
 }
 
 #[test]
@@ -173,10 +173,10 @@ fn the_example_draws_every_ticket_once_though_the_leader_dies() {
     let mut cluster = Cluster::start(3, "");
     let leader = cluster.leader();
     let addresses = cluster.client_addresses();
-    let drawing = std::thread::spawn(move || tickets::run(&addresses, 200).map_err(|error| error.to_string()));
+    let ticket_thread = std::thread::spawn(move || tickets::run(&addresses, 200).map_err(|error| error.to_string()));
     eventually("tickets are drawn", || cluster.ios(&["count"]) == "1\n");
     cluster.kill(leader);
-    assert_eq!(drawing.join().unwrap().unwrap().len(), 800);
+    assert_eq!(ticket_thread.join().unwrap().unwrap().len(), 800);
 }
 
 #[test]
@@ -185,10 +185,10 @@ fn a_transaction_returns_complete_results_or_fails() {
     let store = Store::new([cluster.client_address(0)], TIMEOUT).unwrap();
     [b"a", b"b", b"c"].iter().for_each(|key| _ = store.put(key, vec![b'v'; 1_000_000]).unwrap());
     let inner = Transaction::new().then(Operation::get("b"));
-    let two = Transaction::new().then(Operation::get("a")).then(inner);
-    assert_eq!(store.commit(&two).unwrap().entries().len(), 2);
-    let three = store.commit(&two.then(Operation::get("c"))).map(|committed| committed.entries().len());
-    assert!(matches!(three, Err(StoreError::Refused(ExecutionError::TooLarge))), "{three:?}");
+    let two_gets = Transaction::new().then(Operation::get("a")).then(inner);
+    assert_eq!(store.commit(&two_gets).unwrap().entries().len(), 2);
+    let three_gets = store.commit(&two_gets.then(Operation::get("c"))).map(|committed| committed.entries().len());
+    assert!(matches!(three_gets, Err(StoreError::Refused(ExecutionError::TooLarge))), "{three_gets:?}");
     let output = cluster.command(&["txn", "get a; get b; get c", "-o", "json"]).output().unwrap();
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("do not fit"));
 }

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 /// The key `web` with its value and lease.
-fn entry(cluster: &Cluster) -> Value {
+fn web_entry(cluster: &Cluster) -> Value {
     serde_json::from_slice(&cluster.command(&["get", "web", "-o", "json"]).output().unwrap().stdout).unwrap_or_default()
 }
 
@@ -28,22 +28,22 @@ fn registered_key_is_recreated_while_the_command_runs() {
     let mut service = Running::start(&cluster, &["register", "web", "a", "--ttl", "1s", "--", "sh", "-c", script]);
     wait_for_lines(&cluster, "starts", 1);
     cluster.ios(&["delete", "web"]);
-    eventually("the deleted key is back", || entry(&cluster)["value"] == "a");
+    eventually("the deleted key is back", || web_entry(&cluster)["value"] == "a");
     service.signal(Signal::STOP);
-    eventually("the key expires", || entry(&cluster)["found"] == false);
+    eventually("the key expires", || web_entry(&cluster)["found"] == false);
     cluster.kill(0);
     service.signal(Signal::CONT);
     cluster.start_member(0);
-    eventually("the expired key is back", || entry(&cluster)["value"] == "a");
+    eventually("the expired key is back", || web_entry(&cluster)["value"] == "a");
     service.signal(Signal::TERM);
     assert_eq!((service.exit_code(), wait_for_lines(&cluster, "starts", 1).len()), (Some(128 + 15), 1));
-    assert_eq!(entry(&cluster)["found"], false);
+    assert_eq!(web_entry(&cluster)["found"], false);
 }
 
 #[test]
 fn command_that_exits_during_an_outage_is_not_reported_as_running() {
     let (mut cluster, _) = one_member();
-    // The command ends while the first renewal of the outage waits for its answer.
+    // The command exits while the first lease renewal during the outage is still unanswered.
     let script = "echo > started; until [ -e end ]; do sleep 0.02; done; sleep 0.8; exit 42";
     let arguments = ["register", "web", "a", "--ttl", "2s", "--timeout", "4s", "--", "sh", "-c", script];
     let mut service = Running::start(&cluster, &arguments);
@@ -66,16 +66,16 @@ fn a_registration_leaves_the_keys_of_others_alone() {
     service.exit_code();
     let (code, error) = outcome(&cluster, &["register", "web", "b", "--", "true"]);
     assert!(code == 4 && error.contains("exists without a lease"), "{code}: {error}");
-    assert_eq!(entry(&cluster)["value"], "permanent");
+    assert_eq!(web_entry(&cluster)["value"], "permanent");
 }
 
 #[test]
 fn a_key_with_a_time_to_live_expires() {
     let (cluster, _) = one_member();
     assert_eq!(cluster.ios(&["put", "web", "a", "--ttl", "1h"]), "OK\n");
-    assert!(entry(&cluster)["lease"].is_string());
+    assert!(web_entry(&cluster)["lease"].is_string());
     cluster.ios(&["put", "web", "b", "--ttl", "200ms"]);
-    eventually("the key expires", || entry(&cluster)["found"] == false);
+    eventually("the key expires", || web_entry(&cluster)["found"] == false);
     assert_eq!(outcome(&cluster, &["put", &"k".repeat(5000), "a", "--ttl", "1h"]).0, 4);
     assert_eq!(cluster.ios(&["lease", "ls"]).lines().count(), 1, "a refused put leaves no lease");
     assert_eq!(outcome(&cluster, &["put", "web", "a", "--ttl", "1ms"]).0, 2);

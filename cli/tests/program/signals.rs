@@ -1,4 +1,4 @@
-//! Signal handling of long-running commands: ignored signals stay ignored, and a reload does not stop them.
+//! Signal handling of long-running commands: ignored signals stay ignored, and reload signals stop no command.
 
 use crate::{
     claims::{Running, command, one_member, wait_for_lines},

@@ -1,4 +1,4 @@
-//! The start of a member in a difficult environment: unknown host names, missing addresses, and a log that is not read.
+//! Member startup in a difficult environment: unknown host names, missing addresses, and a log that nobody reads.
 
 use crate::fixture::{Cluster, IOS, Process, TIMEOUT, clean, connect, eventually, http::get, own_address};
 use iosdb_client::driver::ask_report;
@@ -48,18 +48,18 @@ fn log_counts_the_lines_dropped_during_backpressure() {
     clean(&mut load);
     load.args(["bench", "run", "--clients", "8", "--seconds", "3", "--endpoints", &endpoint]);
     assert!(load.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
-    let reads = std::thread::spawn(move || {
+    let log_reader = std::thread::spawn(move || {
         let mut log = String::new();
         reader.read_to_string(&mut log).map(|_| log)
     });
     assert_eq!(cluster.ios(&["get", "still"]), "here\n");
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
-    // Closes the last writing end of the pipe.
+    // Closes the last write end of the pipe.
     drop(serve);
-    let log = reads.join().unwrap().unwrap();
-    let missing =
-        log.lines().find(|line| line.contains("lines of this log are missing here")).expect("the log says so");
-    assert!(missing.contains("\"dropped\":") && !missing.contains("\"dropped\":0"), "{missing}");
+    let log = log_reader.join().unwrap().unwrap();
+    let drop_notice =
+        log.lines().find(|line| line.contains("lines of this log are missing here")).expect("the log reports the gap");
+    assert!(drop_notice.contains("\"dropped\":") && !drop_notice.contains("\"dropped\":0"), "{drop_notice}");
     assert!(log.lines().next_back().unwrap().contains("\"message\":\"stopped\""), "{:?}", log.lines().next_back());
 }
 
@@ -88,13 +88,13 @@ struct SingleMember {
 }
 
 impl SingleMember {
-    /// `members` returns the configuration. Members other than n0 never run.
-    fn new(members: impl FnOnce(&SingleMember) -> String) -> Self {
+    /// `make_config` returns the text of the configuration file. Members other than n0 never run.
+    fn new(make_config: impl FnOnce(&SingleMember) -> String) -> Self {
         let root = tempfile::tempdir().unwrap();
         let address = own_address();
         let config = root.path().join("ios.toml");
         let single = Self { root, config, client: (address, 7200).into(), http: (address, 7300).into() };
-        fs::write(&single.config, members(&single)).unwrap();
+        fs::write(&single.config, make_config(&single)).unwrap();
         single
     }
 
@@ -147,15 +147,16 @@ fn member_with_an_unresolved_name_is_live_but_not_ready() {
 
 #[test]
 fn member_warns_about_a_loopback_peer_address() {
-    let with_others = |peers: &str| {
+    let with_peers = |peers: &str| {
         SingleMember::new(|single| {
-            let own = format!("[[member]]\nid = 0\npeer = \"localhost:{{}}\"\nclient = \"{}\"\n", single.client);
+            let own_section =
+                format!("[[member]]\nid = 0\npeer = \"localhost:{{}}\"\nclient = \"{}\"\n", single.client);
             // Outgoing connections take ports from 32768 on, and other tests use ports from 20000 to 30000.
-            own.replace("{}", &(10_000 + std::process::id() % 10_000).to_string()) + peers
+            own_section.replace("{}", &(10_000 + std::process::id() % 10_000).to_string()) + peers
         })
     };
-    let others = "[[member]]\nid = 1\npeer = \"192.0.2.1:7100\"\nclient = \"192.0.2.1:7200\"\n";
-    let single = with_others(others);
+    let remote_peer = "[[member]]\nid = 1\npeer = \"192.0.2.1:7100\"\nclient = \"192.0.2.1:7200\"\n";
+    let single = with_peers(remote_peer);
     let warning = "other members cannot reach this one";
     let _member = Process::start(&mut single.serve(&[]));
     single.wait_for(warning);
@@ -167,7 +168,7 @@ fn member_warns_about_a_loopback_peer_address() {
     assert!(findings.contains("a loopback address that their machines cannot reach"), "{findings}");
     drop(_member);
 
-    let local = with_others(&others.replace("192.0.2.1", "127.0.0.9"));
+    let local = with_peers(&remote_peer.replace("192.0.2.1", "127.0.0.9"));
     let _member = Process::start(&mut local.serve(&[]));
     wait_until_open(local.client);
     assert!(!local.log().contains(warning), "all members are on this machine");
@@ -175,22 +176,25 @@ fn member_warns_about_a_loopback_peer_address() {
 
 #[test]
 fn listen_addresses_differ_from_advertised_ones() {
-    let announced = "[[member]]\nid = 0\npeer = \"192.0.2.1:1\"\nclient = \"192.0.2.1:2\"\nhttp = \"192.0.2.1:3\"\n";
-    let [peer, other] = [own_address(), own_address()].map(|address| SocketAddr::from((address, 7100)));
+    let member_section =
+        "[[member]]\nid = 0\npeer = \"192.0.2.1:1\"\nclient = \"192.0.2.1:2\"\nhttp = \"192.0.2.1:3\"\n";
+    let [peer, flag_peer] = [own_address(), own_address()].map(|address| SocketAddr::from((address, 7100)));
     let from_file = SingleMember::new(|single| {
         let SingleMember { client, http, .. } = single;
-        format!("{announced}listen_peer = \"{peer}\"\nlisten_client = \"{client}\"\nlisten_http = \"{http}\"\n")
+        format!("{member_section}listen_peer = \"{peer}\"\nlisten_client = \"{client}\"\nlisten_http = \"{http}\"\n")
     });
-    let from_line = SingleMember::new(|_| announced.to_owned());
-    let (client, http) = (from_line.client.to_string(), from_line.http.to_string());
-    let mut serve_from_line = from_line.serve(&["--listen-peer", &other.to_string(), "--http", &http]);
-    serve_from_line.env("IOS_LISTEN_CLIENT", client);
-    for (single, mut serve, peer) in [(&from_file, from_file.serve(&[]), peer), (&from_line, serve_from_line, other)] {
+    let from_flags = SingleMember::new(|_| member_section.to_owned());
+    let (client, http) = (from_flags.client.to_string(), from_flags.http.to_string());
+    let mut serve_from_flags = from_flags.serve(&["--listen-peer", &flag_peer.to_string(), "--http", &http]);
+    serve_from_flags.env("IOS_LISTEN_CLIENT", client);
+    for (single, mut serve, peer) in
+        [(&from_file, from_file.serve(&[]), peer), (&from_flags, serve_from_flags, flag_peer)]
+    {
         let mut member = Process::start(&mut serve);
         drop(connect(peer));
         eventually("it is ready", || get(single.http, "/readyz").0 == 200);
         let advertised = ask_report(single.client, Span::secs(5)).unwrap().client_addresses;
-        assert_eq!(advertised[&NodeId(0)], "192.0.2.1:2", "clients are told where they reach it");
+        assert_eq!(advertised[&NodeId(0)], "192.0.2.1:2", "clients get the advertised address");
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
     }
 }
@@ -210,10 +214,10 @@ fn member_without_a_configuration_warns_that_it_bootstraps_alone() {
         assert_eq!(member.stop(Signal::TERM).0, Some(0));
         fs::read_to_string(&log).unwrap()
     };
-    let printed = "this member bootstraps a new cluster of one";
+    let warning = "this member bootstraps a new cluster of one";
     let first = serve();
-    assert!(first.contains(printed) && first.contains("ios serve --id N --config FILE --data DIR"), "{first}");
-    assert!(!serve().contains(printed), "the second start finds the cluster");
+    assert!(first.contains(warning) && first.contains("ios serve --id N --config FILE --data DIR"), "{first}");
+    assert!(!serve().contains(warning), "the second start finds the cluster");
 }
 
 /// With a limit of 600 open files, 280 are left for client connections.
@@ -228,7 +232,7 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         socket.write_all(b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
         socket
     };
-    let mut crowd: Vec<TcpStream> = (0..280).map(open).collect();
+    let mut connections: Vec<TcpStream> = (0..280).map(open).collect();
     let evicted = || {
         let (code, metrics) = get(address, "/metrics");
         assert_eq!(code, 200, "{metrics}");
@@ -236,14 +240,14 @@ fn hundreds_of_evicted_connections_are_logged_in_a_few_lines() {
         value.unwrap_or_else(|| panic!("{metrics}")).parse::<u64>().unwrap()
     };
     eventually("idle connections make room", || evicted() > 0);
-    crowd.extend((0..200).map(open));
+    connections.extend((0..200).map(open));
     eventually("many are closed", || evicted() >= 100);
     let lines = || cluster.log(0).lines().filter(|line| line.contains("idle for longest")).count();
     eventually("it is logged", || lines() > 0);
     assert!(lines() < 8, "{}", cluster.log(0));
 }
 
-/// The client port answers probes, and refuses native requests at once.
+/// Asserts that the client port answers probes, and refuses native requests at once.
 fn assert_is_starting(client: SocketAddr) {
     assert_eq!((get(client, "/livez").0, get(client, "/readyz").0), (200, 503));
     assert_eq!(ask_report(client, Span::secs(20)).unwrap_err().to_string(), "the member is still starting");

@@ -26,7 +26,7 @@ fn check(cluster: &Cluster, arguments: &[&str], output: &str, code: i32) {
     assert_eq!((stdout + &stderr, exit), (output.to_owned(), code), "{arguments:?}");
 }
 
-fn pipe(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
+fn ios_with_stdin(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Output {
     let mut command = cluster.command(arguments);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input).unwrap();
@@ -56,7 +56,7 @@ fn repl_splits_a_line_that_writes_a_key_twice() {
     let cluster = start("");
     let lines = "put a 1; put a 2; get a; put b 1\ndelete a; put a 3; if value(a) = 3 then put a 4; get a\n\
                  put x 1; put x y; incr x; put z 1\ncount\n";
-    let output = pipe(&cluster, &[], lines.as_bytes());
+    let output = ios_with_stdin(&cluster, &[], lines.as_bytes());
     let error = "OK; OK; error: the value of \"x\" is not a whole number of 64 bits";
     let expected = format!("OK; OK; 2; OK\nOK; OK; true; OK; 4\n{error}\n3\n");
     assert_eq!((String::from_utf8(output.stdout).unwrap(), output.status.code()), (expected, Some(1)));
@@ -121,20 +121,20 @@ fn lease_deletes_its_keys_unless_kept_alive() {
     check(&cluster, &["lease", "ls"], &format!("{lease}\n"), 0);
     check(&cluster, &["lease", "refresh", &lease, "-o", "table"], &format!("LEASE  TTL\n{lease:<5}  60s\n"), 0);
     check(&cluster, &["lease", "revoke", &lease], "OK\n", 0);
-    let ended = format!("ios: lease {lease} has ended or never existed\n");
+    let ended_error = format!("ios: lease {lease} has ended or never existed\n");
     for command in ["refresh", "keep", "revoke", "show"] {
-        check(&cluster, &["lease", command, &lease], &ended, 3);
+        check(&cluster, &["lease", command, &lease], &ended_error, 3);
     }
     check(&cluster, &["get", "a"], "key not found\n", 3);
-    let late = format!("ios: not done: lease {lease} has ended or never existed\n");
-    check(&cluster, &["put", "a", "1", "--lease", &lease], &late, 4);
+    let put_error = format!("ios: not done: lease {lease} has ended or never existed\n");
+    check(&cluster, &["put", "a", "1", "--lease", &lease], &put_error, 4);
 
     // Two short leases, one of them kept alive.
-    let [kept, left] = [grant("3s"), grant("3s")];
+    let [kept, abandoned] = [grant("3s"), grant("3s")];
     let mut command = cluster.command(&["lease", "keep", &kept]);
     let keeper = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     cluster.ios(&["put", "kept", "1", "--lease", &kept]);
-    cluster.ios(&["put", "left", "1", "--lease", &left]);
+    cluster.ios(&["put", "left", "1", "--lease", &abandoned]);
     eventually("the lease ends that is not refreshed", || ios(&cluster, &["exists", "left"]).2 == 3);
     check(&cluster, &["exists", "kept"], "true\n", 0);
     cluster.ios(&["lease", "revoke", &kept]);
@@ -148,27 +148,27 @@ fn export_is_complete_and_imports_into_another_cluster() {
     let (old, new) = (start(""), start(""));
     let lease = old.ios(&["lease", "grant", "60s"]).trim().to_owned();
     let puts: String = (0..3000).map(|key| format!("put k{key:04} {key}\n")).collect();
-    assert_success(&pipe(&old, &[], puts.as_bytes()));
+    assert_success(&ios_with_stdin(&old, &[], puts.as_bytes()));
     old.ios(&["put", "k0007", "leased", "--lease", &lease]);
     old.ios(&["put", "k0009", "leased", "--lease", &lease]);
     // This key is imported in a later request than the other keys of its lease.
     old.ios(&["put", "k1500", "leased", "--lease", &lease]);
-    let other = old.ios(&["lease", "grant", "70s"]).trim().to_owned();
-    old.ios(&["put", "k0010", "leased", "--lease", &other]);
+    let other_lease = old.ios(&["lease", "grant", "70s"]).trim().to_owned();
+    old.ios(&["put", "k0010", "leased", "--lease", &other_lease]);
     let bytes: Vec<u8> = (0..=255).collect();
-    assert_success(&pipe(&old, &["put", "k\u{1}\"\\", "--file", "-"], &bytes));
+    assert_success(&ios_with_stdin(&old, &["put", "k\u{1}\"\\", "--file", "-"], &bytes));
     let file = old.root.path().join("all.jsonl");
     let exported = old.command(&["export"]).output().unwrap();
     assert_success(&exported);
     fs::write(&file, &exported.stdout).unwrap();
-    let name = file.to_str().unwrap();
+    let export_path = file.to_str().unwrap();
 
     // Keys that are not in the file: before, between and after its keys.
-    let others: String = (0..1500).map(|key| format!("put a{key:04} 1\n")).collect();
-    assert_success(&pipe(&new, &[], (others + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
-    check(&new, &["import", name], "3001 keys written\n", 0);
+    let extra_puts: String = (0..1500).map(|key| format!("put a{key:04} 1\n")).collect();
+    assert_success(&ios_with_stdin(&new, &[], (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
+    check(&new, &["import", export_path], "3001 keys written\n", 0);
     check(&new, &["count"], "4503\n", 0);
-    check(&new, &["import", name, "--replace"], "3001 keys written, 1502 deleted\n", 0);
+    check(&new, &["import", export_path, "--replace"], "3001 keys written, 1502 deleted\n", 0);
     let listed = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
     assert_eq!(listed(&new), listed(&old));
     assert_eq!(new.command(&["get", "k\u{1}\"\\", "--raw"]).output().unwrap().stdout, bytes);
@@ -182,9 +182,9 @@ fn export_is_complete_and_imports_into_another_cluster() {
     assert!(shown.contains(" of 70s left\nk0010\n"), "{shown}");
 
     // A partial export, through a pipe. Other keys stay.
-    let part = old.command(&["export", "k000"]).output().unwrap().stdout;
+    let partial_export = old.command(&["export", "k000"]).output().unwrap().stdout;
     new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
-    let output = pipe(&new, &["import", "--replace"], &part);
+    let output = ios_with_stdin(&new, &["import", "--replace"], &partial_export);
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "10 keys written, 1 deleted\n");
     check(&new, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
 }
@@ -193,22 +193,22 @@ fn export_is_complete_and_imports_into_another_cluster() {
 fn an_invalid_export_is_refused_before_anything_is_written() {
     let cluster = start("");
     cluster.ios(&["txn", "put a 1; put b 2; put c 3"]);
-    let good = cluster.ios(&["export"]);
+    let valid = cluster.ios(&["export"]);
     cluster.ios(&["delete", "--all"]);
-    let cut = good.lines().take(3).map(|line| format!("{line}\n")).collect::<String>();
+    let truncated = valid.lines().take(3).map(|line| format!("{line}\n")).collect::<String>();
     for (file, why) in [
         (String::new(), "the file ends after line 0, and is cut off"),
-        (cut, "the file ends after line 3, and is cut off"),
-        (good.replace("\"keys\":3", "\"keys\":4"), "-:5: there should be 4 keys before this line, but there are 3"),
-        (good.replace("\"b\"", "\"a\""), "-:3: the key does not come after that of the line before"),
-        (good.replace("\"b\"", "b"), "-:3: expected value at line 1 column 8"),
-        (good.replace("\"value\":\"3\"", "\"value_hex\":\"3\""), "-:4: value_hex is not hexadecimal"),
-        (good.replace("\"value\":\"3\"", "\"value_hex\":\"+3\""), "-:4: value_hex is not hexadecimal"),
-        (good.replace("ios-export-1", "other"), "-:1: the first line of an export has"),
-        (good.clone() + &good, "-:6: the line before this one is the last of an export"),
-        (good.replace("\"revision\":2", "\"revision\":18446744073709551615"), "-:1: a revision can be raised to"),
+        (truncated, "the file ends after line 3, and is cut off"),
+        (valid.replace("\"keys\":3", "\"keys\":4"), "-:5: there should be 4 keys before this line, but there are 3"),
+        (valid.replace("\"b\"", "\"a\""), "-:3: the key does not come after that of the line before"),
+        (valid.replace("\"b\"", "b"), "-:3: expected value at line 1 column 8"),
+        (valid.replace("\"value\":\"3\"", "\"value_hex\":\"3\""), "-:4: value_hex is not hexadecimal"),
+        (valid.replace("\"value\":\"3\"", "\"value_hex\":\"+3\""), "-:4: value_hex is not hexadecimal"),
+        (valid.replace("ios-export-1", "other"), "-:1: the first line of an export has"),
+        (valid.clone() + &valid, "-:6: the line before this one is the last of an export"),
+        (valid.replace("\"revision\":2", "\"revision\":18446744073709551615"), "-:1: a revision can be raised to"),
     ] {
-        let output = pipe(&cluster, &["import", "-"], file.as_bytes());
+        let output = ios_with_stdin(&cluster, &["import", "-"], file.as_bytes());
         let printed = String::from_utf8(output.stderr).unwrap();
         assert!(printed.starts_with("ios: nothing was written: ") && printed.contains(why), "{printed}");
         assert_eq!(output.status.code(), Some(4));
@@ -225,8 +225,8 @@ fn a_full_store_refuses_growth_and_serves_everything_else() {
     check(&cluster, &["put", "b", &value], "OK\n", 0);
     let full = "ios: not done: the store is full: it holds more than 100000 bytes; delete keys, or raise \
                 max_state_bytes\n";
-    for growth in [&["put", "c", "1"][..], &["incr", "n"], &["txn", "if version(c) = 0 then put c 1"]] {
-        check(&cluster, growth, full, 4);
+    for growing_write in [&["put", "c", "1"][..], &["incr", "n"], &["txn", "if version(c) = 0 then put c 1"]] {
+        check(&cluster, growing_write, full, 4);
     }
     check(&cluster, &["lease", "refresh", &lease], "60s\n", 0);
     check(&cluster, &["put", "b", "short"], "OK\n", 0);

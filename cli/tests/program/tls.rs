@@ -8,8 +8,8 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
     let mut cluster = Cluster::prepare(1, "");
     write_certificates(cluster.root.path(), vec![cluster.addresses[0].to_string()]);
     let root = cluster.root.path().display();
-    let files = format!("export IOS_NODE_ETCD_CERTIFICATE={root}/cert IOS_NODE_ETCD_KEY={root}/key");
-    cluster.start_member_after(0, &files);
+    let export_tls_paths = format!("export IOS_NODE_ETCD_CERTIFICATE={root}/cert IOS_NODE_ETCD_KEY={root}/key");
+    cluster.start_member_after(0, &export_tls_paths);
     cluster.leader();
     drop(connect(cluster.etcd_address(0)));
     for _ in 0..100 {

@@ -20,7 +20,7 @@ const OPERATIONS: u32 = 1000;
 const RUNS: u32 = 20;
 /// In each cycle of this many runs, the cluster briefly loses its quorum twice: once because a member hangs, and once
 /// because a member restarts.
-const DISTURBED: u32 = 10;
+const FAULT_CYCLE: u32 = 10;
 
 /// A cluster of three whose first member is dead, and a cluster of one at the address of that member.
 fn ours_and_foreign() -> (Cluster, Cluster) {
@@ -36,7 +36,7 @@ fn ours_and_foreign() -> (Cluster, Cluster) {
     (ours, foreign)
 }
 
-/// Runs the binary with the endpoints of all three members.
+/// A command that runs the binary with the endpoints of all three members.
 fn command(ours: &Cluster, arguments: &[&str], timeout: &str) -> Command {
     let mut command = Command::new(IOS);
     clean(&mut command);
@@ -44,7 +44,7 @@ fn command(ours: &Cluster, arguments: &[&str], timeout: &str) -> Command {
     command
 }
 
-fn text(output: &Output) -> String {
+fn stdout_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
 }
 
@@ -57,65 +57,65 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Writes values and reads each back, until `enough` is set and [`OPERATIONS`] are done.
-fn work(addresses: &[String], done: &AtomicU32, enough: &AtomicBool) {
+/// Writes values and reads each back, until `stop` is set and at least [`OPERATIONS`] operations are done.
+fn write_and_read_back(addresses: &[String], completed: &AtomicU32, stop: &AtomicBool) {
     let mut client = Driver::new(addresses, ClientOptions::default().into()).unwrap();
     let mut ask = |access, operation: Operation<'_>| {
         let outcome = client.call(access, encode(&[operation]).unwrap(), Span::secs(20)).unwrap();
         let Outcome::Done { reply, .. } = outcome else { panic!("{outcome:?}") };
-        done.fetch_add(1, Ordering::AcqRel);
+        completed.fetch_add(1, Ordering::AcqRel);
         reply
     };
-    while done.load(Ordering::Acquire) < OPERATIONS || !enough.load(Ordering::Acquire) {
-        let value = done.load(Ordering::Acquire).to_string();
+    while completed.load(Ordering::Acquire) < OPERATIONS || !stop.load(Ordering::Acquire) {
+        let value = completed.load(Ordering::Acquire).to_string();
         ask(Access::Write, Operation::put(b"one", value.as_bytes()));
         let reply = ask(Access::Read, Operation::get(b"one"));
         let Reply::Outcomes(outcomes) = Reply::decode(&reply).unwrap() else { panic!("{reply:?}") };
         let [Answer::Found(found)] = &outcomes[..] else { panic!("{outcomes:?}") };
-        let read = found.first().is_some_and(|pair| pair.value == value.as_bytes());
-        assert!(read, "{value} was written, and read: {outcomes:?}");
+        let is_read_back = found.first().is_some_and(|pair| pair.value == value.as_bytes());
+        assert!(is_read_back, "{value} was written, but the read returned {outcomes:?}");
     }
 }
 
 #[test]
 fn no_client_mixes_two_clusters() {
     let (mut ours, foreign) = ours_and_foreign();
-    let bootstrapped = foreign.status(0).unwrap();
-    let (done, enough) = (AtomicU32::new(0), AtomicBool::new(false));
+    let before = foreign.status(0).unwrap();
+    let (completed, stop) = (AtomicU32::new(0), AtomicBool::new(false));
     let addresses = ours.client_addresses();
     std::thread::scope(|scope| {
-        scope.spawn(|| work(&addresses, &done, &enough));
-        let _enough = StopOnDrop(&enough);
+        scope.spawn(|| write_and_read_back(&addresses, &completed, &stop));
+        let _stop_on_drop = StopOnDrop(&stop);
         for run in 0..RUNS {
             let (key, value) = (format!("run{run}"), run.to_string());
             assert_success(&command(&ours, &["put", &key, &value], "20s").output().unwrap());
-            let other = 1 + (run / DISTURBED % 2) as u8;
-            if run % DISTURBED == 1 {
+            let victim = 1 + (run / FAULT_CYCLE % 2) as u8;
+            if run % FAULT_CYCLE == 1 {
                 // Now only the foreign cluster and one member of our cluster answer.
-                ours.signal(other, Signal::STOP);
+                ours.signal(victim, Signal::STOP);
                 let output = command(&ours, &["get", &key], "300ms").output().unwrap();
                 assert!(!output.status.success() && output.status.code() != Some(3), "{output:?}");
-                ours.signal(other, Signal::CONT);
+                ours.signal(victim, Signal::CONT);
             }
             let mut get = command(&ours, &["get", &key], "20s");
-            let output = if run % DISTURBED == 2 {
-                ours.kill(other);
+            let output = if run % FAULT_CYCLE == 2 {
+                ours.kill(victim);
                 let get = get.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-                ours.start_member(other);
+                ours.start_member(victim);
                 get.wait_with_output().unwrap()
             } else {
                 get.output().unwrap()
             };
             assert_success(&output);
-            assert_eq!(text(&output), value, "run {run}");
+            assert_eq!(stdout_text(&output), value, "run {run}");
         }
     });
-    println!("{} operations of one client, {RUNS} runs of `ios put` and `ios get`", done.load(Ordering::Acquire));
-    let now = foreign.status(0).unwrap();
+    println!("{} operations of one client, {RUNS} runs of `ios put` and `ios get`", completed.load(Ordering::Acquire));
+    let after = foreign.status(0).unwrap();
     assert_eq!(
-        (now.revision, now.last, now.sessions),
-        (bootstrapped.revision, bootstrapped.last, 0),
-        "the foreign one was used"
+        (after.revision, after.last, after.sessions),
+        (before.revision, before.last, 0),
+        "the foreign cluster was used"
     );
 }
 
@@ -124,20 +124,22 @@ fn client_reports_a_foreign_cluster() {
     let (mut ours, foreign) = ours_and_foreign();
     (1..3).for_each(|id| ours.kill(id));
     let id = foreign.status(0).unwrap().cluster.unwrap();
-    let printed = format!("{} belongs to cluster {id}, which has 1 member", ours.client_address(0));
+    let expected = format!("{} belongs to cluster {id}, which has 1 member", ours.client_address(0));
     for arguments in [&["get", "whose"][..], &["put", "whose", "theirs"], &["transfer"]] {
         let output = command(&ours, arguments, "500ms").output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(6) && error.contains(&printed), "{output:?}");
+        assert!(output.status.code() == Some(6) && error.contains(&expected), "{output:?}");
         assert!(error.contains("Name endpoints of one cluster only"), "{error}");
     }
     // Restarting our own members is enough to recover.
     (1..3).for_each(|id| ours.start_member(id));
-    eventually("the cluster is back", || text(&command(&ours, &["get", "whose"], "5s").output().unwrap()) == "ours");
+    eventually("the cluster is back", || {
+        stdout_text(&command(&ours, &["get", "whose"], "5s").output().unwrap()) == "ours"
+    });
     // A client that is given only the foreign cluster's endpoint uses that cluster.
-    let only = foreign.client_address(0).to_string();
+    let foreign_endpoint = foreign.client_address(0).to_string();
     let mut get = Command::new(IOS);
     clean(&mut get);
-    let output = get.args(["get", "whose", "--endpoints", &only]).output().unwrap();
+    let output = get.args(["get", "whose", "--endpoints", &foreign_endpoint]).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{output:?}");
 }

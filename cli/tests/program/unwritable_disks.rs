@@ -19,16 +19,17 @@ fn members_that_all_lost_their_directories_answer_reads_and_refuse_writes() {
         let cluster = Cluster::start(members, "");
         cluster.ios(&["put", "kept", "1"]);
         (0..members).for_each(|id| delete_data(&cluster, id));
-        // If the leader of three steps down now, no other can be elected. So only stale reads are certain to succeed.
-        let kept = || cluster.ios(&["get", "kept", "--read", "stale"]);
-        assert_eq!(kept(), "1\n");
+        // If the leader of the three-member cluster steps down now, no new one can be elected. So only stale reads are
+        // certain to succeed.
+        let read_kept = || cluster.ios(&["get", "kept", "--read", "stale"]);
+        assert_eq!(read_kept(), "1\n");
         assert_eq!(cluster.ios(&["ls", "--read", "stale"]).lines().count(), 1);
         let refused = cluster.command(&["put", "lost", "2", "--timeout", "2s"]).output().unwrap();
         let printed = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && (members == 3 || printed.contains("disk is full, gone")), "{printed}");
-        let found = doctor(&cluster);
-        assert!(found.contains("its data directory is gone") && found.contains("do not stop it"), "{found}");
-        assert_eq!(kept(), "1\n");
+        let findings = doctor(&cluster);
+        assert!(findings.contains("its data directory is gone") && findings.contains("do not stop it"), "{findings}");
+        assert_eq!(read_kept(), "1\n");
     }
 }
 
@@ -41,10 +42,13 @@ fn a_member_that_lost_its_directory_leaves_the_others_healthy() {
     eventually("another member leads", || cluster.leader() != lost);
     cluster.ios(&["put", "a", "2"]);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
-    let found = doctor(&cluster);
-    let own = format!("n{lost} at ");
-    assert!(found.contains("let an empty directory take its place"), "{found}");
-    assert!(found.lines().filter(|line| line.starts_with("wrong")).all(|line| line.contains(&own)), "{found}");
+    let findings = doctor(&cluster);
+    let member_label = format!("n{lost} at ");
+    assert!(findings.contains("let an empty directory take its place"), "{findings}");
+    assert!(
+        findings.lines().filter(|line| line.starts_with("wrong")).all(|line| line.contains(&member_label)),
+        "{findings}"
+    );
     cluster.signal(lost, Signal::TERM);
     assert_eq!(cluster.wait(lost), Some(0), "it stops cleanly");
 }

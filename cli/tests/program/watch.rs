@@ -33,7 +33,7 @@ impl WatchProcess {
     }
 
     fn line(&mut self) -> String {
-        self.lines.next().expect("the command runs").unwrap()
+        self.lines.next().expect("the watch is still running").unwrap()
     }
 }
 
@@ -49,7 +49,7 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();
     cluster.ios(&["put", "conf/a", "0"]);
-    let mut watching = WatchProcess::start(&cluster, &["conf/"]);
+    let mut watcher = WatchProcess::start(&cluster, &["conf/"]);
     for round in 1..=6u8 {
         cluster.ios(&["put", "other", "x"]);
         cluster.ios(&["put", "conf/a", &round.to_string()]);
@@ -60,23 +60,23 @@ fn a_watch_prints_each_change_once_while_members_are_restarted() {
         cluster.leader();
     }
     cluster.ios(&["delete", "conf/a"]);
-    let mut last = 0;
-    let mut next = || {
-        let line = watching.line();
+    let mut last_revision = 0;
+    let mut next_event = || {
+        let line = watcher.line();
         let (revision, event) = line.split_once(' ').unwrap();
         let revision: u64 = revision.parse().unwrap();
-        assert!(revision > last, "{line}");
-        last = revision;
+        assert!(revision > last_revision, "{line}");
+        last_revision = revision;
         event.to_owned()
     };
     for round in 1..=6 {
-        assert_eq!([next(), next()], [format!("put conf/a, {round}"), format!("put conf/b, {round}")]);
+        assert_eq!([next_event(), next_event()], [format!("put conf/a, {round}"), format!("put conf/b, {round}")]);
     }
-    assert_eq!(next(), "delete conf/a");
-    let mut again = WatchProcess::start(&cluster, &["--key", "conf/a", "--from", "1", "-o", "json"]);
-    let first: serde_json::Value = serde_json::from_str(&again.line()).unwrap();
+    assert_eq!(next_event(), "delete conf/a");
+    let mut replay = WatchProcess::start(&cluster, &["--key", "conf/a", "--from", "1", "-o", "json"]);
+    let first: serde_json::Value = serde_json::from_str(&replay.line()).unwrap();
     assert_eq!((&first["event"], &first["value"], &first["version"]), (&"put".into(), &"0".into(), &1.into()));
-    let second: serde_json::Value = serde_json::from_str(&again.line()).unwrap();
+    let second: serde_json::Value = serde_json::from_str(&replay.line()).unwrap();
     assert_eq!((&second["value"], &second["previous"]["value"]), (&"1".into(), &"0".into()));
 }
 
@@ -85,28 +85,28 @@ fn a_command_runs_at_the_start_and_once_for_all_changes_during_a_run() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "1"]);
     let script = "echo $IOS_EVENT,$IOS_KEY,$IOS_REVISION >> runs; until [ -e go ]; do sleep 0.01; done";
-    let _watching = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
+    let _watcher = Running::start(&cluster, &["watch", "conf/", "--exec", script]);
     let runs = |count| wait_for_lines(&cluster, "runs", count);
-    let first: u64 = runs(1)[0].strip_prefix("start,,").unwrap().parse().unwrap();
+    let start_revision: u64 = runs(1)[0].strip_prefix("start,,").unwrap().parse().unwrap();
     for key in ["conf/a", "conf/b", "conf/c"] {
         cluster.ios(&["put", key, "2"]);
     }
     assert_eq!(runs(1).len(), 1, "one command at a time");
     fs::write(cluster.root.path().join("go"), "").unwrap();
-    assert_eq!(runs(2)[1], format!("put,conf/c,{}", first + 3));
+    assert_eq!(runs(2)[1], format!("put,conf/c,{}", start_revision + 3));
     cluster.ios(&["delete", "conf/a"]);
-    assert_eq!(runs(3)[2], format!("delete,conf/a,{}", first + 4));
+    assert_eq!(runs(3)[2], format!("delete,conf/a,{}", start_revision + 4));
     let store = Store::new(cluster.client_addresses(), Duration::from_secs(20)).unwrap();
     store.put(b"conf/\0", b"").unwrap();
-    assert_eq!(runs(4)[3], format!(r"put,conf/\x00,{}", first + 5));
+    assert_eq!(runs(4)[3], format!(r"put,conf/\x00,{}", start_revision + 5));
 }
 
 #[test]
 fn a_failed_command_is_retried_with_backoff() {
     let (cluster, _) = one_member();
-    let watching = Running::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
-    watching.wait_for_notice("exit code 7; it runs again in 1s");
-    watching.wait_for_notice("exit code 7; it runs again in 2s");
+    let watcher = Running::start(&cluster, &["watch", "conf/", "--exec", "echo >> runs; exit 7"]);
+    watcher.wait_for_notice("exit code 7; it runs again in 1s");
+    watcher.wait_for_notice("exit code 7; it runs again in 2s");
     wait_for_lines(&cluster, "runs", 2);
 }
 
@@ -116,8 +116,8 @@ fn watch_command_continues_after_compaction() {
     (0..4).for_each(|_| _ = cluster.ios(&["put", "conf/a", "1"]));
     let latest: serde_json::Value = serde_json::from_str(&cluster.ios(&["get", "conf/a", "-o", "json"])).unwrap();
     cluster.ios(&["compact", &latest["revision"].to_string()]);
-    let watching = Running::start(&cluster, &["watch", "conf/", "--from", "1", "--exec", "echo $IOS_KEY >> runs"]);
-    watching.wait_for_notice("changes were missed");
+    let watcher = Running::start(&cluster, &["watch", "conf/", "--from", "1", "--exec", "echo $IOS_KEY >> runs"]);
+    watcher.wait_for_notice("changes were missed");
     cluster.ios(&["put", "conf/b", "1"]);
     eventually("the command gets the key", || wait_for_lines(&cluster, "runs", 1).contains(&"conf/b".to_owned()));
 }
@@ -126,16 +126,16 @@ fn watch_command_continues_after_compaction() {
 fn watches_page_transcripts_match() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
-    let mut watching = None;
+    let mut watcher = None;
     for (command, answer) in transcript(include_str!("../../../docs/watching.md")) {
         let words: Vec<&str> = command.split(' ').skip(1).collect();
         match words[0] {
-            "watch" => watching = Some((WatchProcess::start(&cluster, &words[1..]), answer)),
+            "watch" => watcher = Some((WatchProcess::start(&cluster, &words[1..]), answer)),
             _ => assert_eq!(cluster.ios(&words), answer, "{command}"),
         }
     }
-    let (mut watching, printed) = watching.expect("the page shows a watch");
-    printed.lines().for_each(|line| assert_eq!(watching.line(), line));
+    let (mut watcher, printed) = watcher.expect("the page shows a watch");
+    printed.lines().for_each(|line| assert_eq!(watcher.line(), line));
 }
 
 #[test]
@@ -143,21 +143,21 @@ fn every_deletion_of_a_large_revision_has_its_previous_value() {
     let cluster = Cluster::start(1, "");
     let store = Store::new([cluster.client_address(0)], Duration::from_secs(15)).unwrap();
     (0..9).for_each(|key| _ = store.put(format!("big/{key}"), vec![b'v'; 600_000]).unwrap());
-    let mut watching = WatchProcess::start(&cluster, &["big/", "-o", "json"]);
+    let mut watcher = WatchProcess::start(&cluster, &["big/", "-o", "json"]);
     cluster.ios(&["txn", "delete --prefix big/"]);
     cluster.ios(&["put", "big/last", "1"]);
     for key in 0..9 {
-        let line = watching.line();
+        let line = watcher.line();
         assert!(line.contains(&format!("big/{key}")) && line.len() > 600_000, "deletion {key}");
     }
-    assert!(watching.line().contains("big/last"));
+    assert!(watcher.line().contains("big/last"));
 }
 
 #[test]
 fn a_watch_from_revision_zero_begins_now_as_in_etcdctl() {
     let (cluster, _) = one_member();
     cluster.ios(&["put", "conf/a", "old"]);
-    let mut watching = WatchProcess::start(&cluster, &["conf/", "--prefix", "--rev", "0"]);
+    let mut watcher = WatchProcess::start(&cluster, &["conf/", "--prefix", "--rev", "0"]);
     cluster.ios(&["put", "conf/a", "new"]);
-    assert!(watching.line().ends_with("put conf/a, new"));
+    assert!(watcher.line().ends_with("put conf/a, new"));
 }

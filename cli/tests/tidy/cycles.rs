@@ -10,25 +10,25 @@ type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 pub fn import_cycles(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (root, text) in tree.ending("/src/lib.rs").chain(tree.ending("/src/main.rs")) {
-        let source = &root[..=root.rfind('/').expect("it is in a folder")];
-        let imports = imports(tree, source, text);
+        let src_dir = &root[..=root.rfind('/').expect("a crate root is in a folder")];
+        let imports = imports(tree, src_dir, text);
         let cycles = imports.keys().filter_map(|module| shortest_cycle(&imports, module));
-        // Reports each cycle once, at its first module.
+        // Reports each cycle once, at its alphabetically first module.
         let cycles = cycles.filter(|cycle| cycle.iter().min() == cycle.first());
-        problems.extend(cycles.map(|cycle| format!("{source}: import circle {}", cycle.join(" -> "))));
+        problems.extend(cycles.map(|cycle| format!("{src_dir}: import circle {}", cycle.join(" -> "))));
     }
     problems
 }
 
-fn imports<'a>(tree: &'a Tree, source: &str, root: &'a str) -> Imports<'a> {
+fn imports<'a>(tree: &'a Tree, src_dir: &str, root_text: &'a str) -> Imports<'a> {
     let top_module = |file: &'a str| file.split(['/', '.']).next().expect("a split has a first part");
-    let files = tree.ending(".rs").filter_map(|(path, text)| Some((path.strip_prefix(source)?, text)));
+    let files = tree.ending(".rs").filter_map(|(path, text)| Some((path.strip_prefix(src_dir)?, text)));
     let is_module = |file: &str| !file.contains("tests") && !["lib.rs", "main.rs"].contains(&file);
     let files: Vec<(&str, &str)> = files.filter(|(file, _)| is_module(file)).collect();
     // Maps each name at the crate root to its top-level module. The names are the re-exports and the modules
     // themselves.
     let mut owners = BTreeMap::new();
-    for statement in tokens(root).split(|token| *token == ";") {
+    for statement in tokens(root_text).split(|token| *token == ";") {
         let Some(position) = statement.iter().position(|token| *token == "use") else { continue };
         let mut words = statement[position + 1..].iter().copied().filter(|word| is_word(word) && *word != "crate");
         let module = words.next().unwrap_or_default();
@@ -48,15 +48,15 @@ fn is_word(token: &str) -> bool {
     token.starts_with(|letter: char| letter.is_alphanumeric() || letter == '_')
 }
 
-/// The words and single punctuation marks of a file, without comment lines and the tests at its end.
+/// The words and single punctuation marks of a file, excluding comment lines and the trailing test module.
 fn tokens(text: &str) -> Vec<&str> {
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let mut tokens = Vec::new();
     for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
         let mut start = 0;
-        for (position, mark) in line.match_indices(|letter: char| !letter.is_alphanumeric() && letter != '_') {
-            tokens.extend([&line[start..position], mark]);
-            start = position + mark.len();
+        for (position, separator) in line.match_indices(|letter: char| !letter.is_alphanumeric() && letter != '_') {
+            tokens.extend([&line[start..position], separator]);
+            start = position + separator.len();
         }
         tokens.push(&line[start..]);
     }
@@ -70,18 +70,18 @@ fn names_from_root<'a>(tokens: &[&'a str], depth: usize) -> Vec<&'a str> {
     let mut names = Vec::new();
     for start in 0..tokens.len() {
         let Some(path) = prefixes.iter().find_map(|prefix| tokens[start..].strip_prefix(&prefix[..])) else { continue };
-        let (mut level, mut is_first) = (0, true);
+        let (mut level, mut is_path_start) = (0, true);
         for token in path {
             match *token {
                 "{" => level += 1,
                 "}" => level -= 1,
-                name if is_first => names.push(name),
+                name if is_path_start => names.push(name),
                 _ => {}
             }
             if level == 0 {
                 break;
             }
-            is_first = level == 1 && ["{", ","].contains(token);
+            is_path_start = level == 1 && ["{", ","].contains(token);
         }
     }
     names
@@ -92,11 +92,11 @@ fn shortest_cycle<'a>(imports: &Imports<'a>, start: &'a str) -> Option<Vec<&'a s
     let (mut paths, mut seen) = (VecDeque::from([vec![start]]), BTreeSet::new());
     while let Some(path) = paths.pop_front() {
         for next in imports.get(path[path.len() - 1]).into_iter().flatten().filter(|next| seen.insert(**next)) {
-            let longer = [&path[..], &[*next]].concat();
+            let extended = [&path[..], &[*next]].concat();
             if *next == start {
-                return Some(longer);
+                return Some(extended);
             }
-            paths.push_back(longer);
+            paths.push_back(extended);
         }
     }
     None

@@ -18,7 +18,7 @@ struct Row<'a> {
 /// Checks that the page and the source tree name the same tests.
 pub fn prototype_faults(tree: &Tree) -> Vec<String> {
     let page = tree.files.get(PAGE).map_or("", String::as_str);
-    let rows: Vec<Row> = page.lines().filter_map(row).collect();
+    let rows: Vec<Row> = page.lines().filter_map(parse_row).collect();
     let mut problems = Vec::new();
     if rows.iter().map(|row| row.number.to_string()).ne((1..=FAULTS).map(|number| number.to_string())) {
         problems.push(format!("{PAGE}: has not one row for each of the {FAULTS} faults, in their order"));
@@ -42,8 +42,8 @@ pub fn prototype_faults(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// `| number | fault | tests | how it was put back, and what failed |`
-fn row(line: &str) -> Option<Row<'_>> {
+/// Parses `| number | fault | tests | how it was reintroduced, and what failed |`.
+fn parse_row(line: &str) -> Option<Row<'_>> {
     let cells: Vec<&str> = line.strip_prefix('|')?.strip_suffix('|')?.split(" | ").map(str::trim).collect();
     let [number, _, tests, put_back] = cells[..] else { return None };
     number.parse::<usize>().ok()?;
@@ -68,18 +68,18 @@ fn named_after_faults(tree: &Tree) -> Vec<(String, String)> {
     for (path, text) in &tree.files {
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
         if matches!(folder, "scenarios" | "core/tests/golden") {
-            named.extend(number_of(name).map(|number| (number, path.clone())));
+            named.extend(fault_number(name).map(|number| (number, path.clone())));
         }
         for line in text.lines().filter(|_| path.ends_with(".rs")) {
             let name = line.strip_prefix("fn ").and_then(|rest| rest.split_once('(')).map(|(name, _)| name);
-            named.extend(name.and_then(|name| Some((number_of(name)?, format!("{path}::{name}")))));
+            named.extend(name.and_then(|name| Some((fault_number(name)?, format!("{path}::{name}")))));
         }
     }
     named
 }
 
 /// The fault number in a name such as `f07_...` or `f07-...`.
-fn number_of(name: &str) -> Option<String> {
+fn fault_number(name: &str) -> Option<String> {
     let (digits, rest) = name.strip_prefix('f')?.split_at_checked(2)?;
     rest.strip_prefix(['_', '-'])?;
     digits.parse::<usize>().ok().map(|number| number.to_string())

@@ -1,7 +1,7 @@
 //! Tidiness as a test: the tree follows the rules of CONTRIBUTING.md, and everything that the documentation refers to
 //! exists.
 //!
-//! Rules check a [`Tree`] of file contents by path, so each rule can be tested on a synthetic tree.
+//! Rules check a [`Tree`], which maps paths to file contents, so each rule can be tested on a synthetic tree.
 
 mod cycles;
 mod faults;

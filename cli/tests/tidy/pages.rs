@@ -3,16 +3,18 @@
 use crate::tree::{IGNORED, Tree};
 
 /// Pages with a size limit in bytes.
-const SHORT: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 12 << 10)];
+const SIZE_LIMITS: [(&str, usize); 2] = [("README.md", 8 << 10), ("ARCHITECTURE.md", 12 << 10)];
 
-/// The part of ARCHITECTURE.md that says where to add something.
-const RECIPES: &str = "\n## Recipes";
+/// The heading of the section of ARCHITECTURE.md that says where to add new code.
+const RECIPES_HEADING: &str = "\n## Recipes";
 
 /// The entry pages stay within their size limits, because longer pages are not read to the end.
 pub fn short_pages(tree: &Tree) -> Vec<String> {
-    let sizes = SHORT.iter().map(|(page, most)| (page, most, tree.files.get(*page).map_or(0, String::len)));
-    let long = sizes.filter(|(_, most, size)| size > most);
-    long.map(|(page, most, size)| format!("{page}: {size} bytes, more than {most}; move something to docs/")).collect()
+    let sizes = SIZE_LIMITS.iter().map(|(page, limit)| (page, limit, tree.files.get(*page).map_or(0, String::len)));
+    let oversized = sizes.filter(|(_, limit, size)| size > limit);
+    oversized
+        .map(|(page, limit, size)| format!("{page}: {size} bytes, more than {limit}; move something to docs/"))
+        .collect()
 }
 
 /// Every file or folder that a page names or links to exists.
@@ -37,8 +39,8 @@ pub fn named_files(tree: &Tree) -> Vec<String> {
 /// Checks the recipes in ARCHITECTURE.md. A recipe names files, and the items listed after a file must exist in it.
 pub fn recipes(tree: &Tree) -> Vec<String> {
     let page = tree.files.get("ARCHITECTURE.md").map_or("", String::as_str);
-    let Some((_, recipes)) = page.split_once(RECIPES) else {
-        return vec![format!("ARCHITECTURE.md: lacks the section `{}`", RECIPES.trim())];
+    let Some((_, recipes)) = page.split_once(RECIPES_HEADING) else {
+        return vec![format!("ARCHITECTURE.md: lacks the section `{}`", RECIPES_HEADING.trim())];
     };
     let mut problems = Vec::new();
     for row in recipes.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| ")) {
@@ -66,22 +68,22 @@ fn quoted(text: &str) -> impl Iterator<Item = &str> {
 /// or run do not count.
 fn is_path(tree: &Tree, text: &str) -> bool {
     let Some((folder, rest)) = text.split_once('/') else { return false };
-    let is_made = text.split('/').any(|part| IGNORED.contains(&part));
-    !rest.contains(|c: char| "*<>{}: \n".contains(c)) && !is_made && exists(tree, &format!("{folder}/"))
+    let is_generated = text.split('/').any(|part| IGNORED.contains(&part));
+    !rest.contains(|c: char| "*<>{}: \n".contains(c)) && !is_generated && exists(tree, &format!("{folder}/"))
 }
 
-/// Whether there is such a file, or such a folder.
+/// Whether `path` is a file or a folder in the tree.
 fn exists(tree: &Tree, path: &str) -> bool {
     let folder = format!("{}/", path.trim_end_matches('/'));
     tree.files.contains_key(path)
-        || tree.files.range(folder.clone()..).next().is_some_and(|(at, _)| at.starts_with(&folder))
+        || tree.files.range(folder.clone()..).next().is_some_and(|(key, _)| key.starts_with(&folder))
 }
 
 /// The targets of links in a page, `[text](target)` or `[text]: target`, without any `#section` suffix.
 fn link_targets(text: &str) -> impl Iterator<Item = &str> {
     let inline = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
-    let listed = text.lines().filter_map(|line| Some(line.strip_prefix('[')?.split_once("]: ")?.1));
-    inline.chain(listed).filter_map(|target| target.split('#').next())
+    let reference_style = text.lines().filter_map(|line| Some(line.strip_prefix('[')?.split_once("]: ")?.1));
+    inline.chain(reference_style).filter_map(|target| target.split('#').next())
 }
 
 /// Resolves the link `target` of a page in `folder` to a path from the root.

@@ -2,7 +2,7 @@
 
 use crate::{cycles, faults, pages, rules, tree::Tree};
 
-const CORE: &str =
+const CORE_MANIFEST: &str =
     "[package]\nname = \"iosdb-core\"\n[dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
 
 fn manifest(name: &str, dependencies: &[&str]) -> String {
@@ -11,9 +11,9 @@ fn manifest(name: &str, dependencies: &[&str]) -> String {
 }
 
 /// A tree without violations.
-fn tidy() -> Tree {
+fn tidy_tree() -> Tree {
     let mut tree = Tree::synthetic(&[
-        ("core/Cargo.toml", CORE),
+        ("core/Cargo.toml", CORE_MANIFEST),
         ("core/src/lib.rs", "//! The core.\n#![no_std]\n#![forbid(unsafe_code)]\n#[cfg(test)]\nextern crate std;\n"),
         (
             "core/src/replica/mod.rs",
@@ -32,18 +32,18 @@ fn tidy() -> Tree {
     ]);
     tree.files.insert("sim/Cargo.toml".to_string(), manifest("sim", &["iosdb-core"]));
     let wide = "x".repeat(130);
-    let unbroken = format!("//! What cannot be broken.\n//! | {wide} |\nconst A: &str = r#\"{wide}\n{wide}\"#;\n");
-    tree.files.insert("sim/src/wide.rs".to_string(), unbroken);
-    let named = "//! Of a fault.\n#[test]\nfn f02_it_stays_away() {}\n";
-    tree.files.insert("sim/src/f.rs".to_string(), named.to_string());
+    let unwrappable = format!("//! What cannot be broken.\n//! | {wide} |\nconst A: &str = r#\"{wide}\n{wide}\"#;\n");
+    tree.files.insert("sim/src/wide.rs".to_string(), unwrappable);
+    let fault_test = "//! Of a fault.\n#[test]\nfn f02_it_stays_away() {}\n";
+    tree.files.insert("sim/src/f.rs".to_string(), fault_test.to_string());
     tree.files.insert(faults::PAGE.to_string(), page_of_faults());
     tree
 }
 
 fn page_of_faults() -> String {
     let row = |number| {
-        let also = if number == 2 { ", `sim/src/f.rs::f02_it_stays_away`" } else { "" };
-        format!("| {number} | bad | `scenarios/calm.ios`{also} | in `core/src/lib.rs`: so |\n")
+        let extra_test = if number == 2 { ", `sim/src/f.rs::f02_it_stays_away`" } else { "" };
+        format!("| {number} | bad | `scenarios/calm.ios`{extra_test} | in `core/src/lib.rs`: so |\n")
     };
     let rows: String = (1..=faults::FAULTS).map(row).collect();
     format!("| # | fault | tests | put back |\n| --- | --- | --- | --- |\n{rows}")
@@ -51,14 +51,14 @@ fn page_of_faults() -> String {
 
 /// The output of a rule when one file is replaced or added.
 fn check(rule: rules::Rule, path: &str, text: &str) -> String {
-    let mut tree = tidy();
+    let mut tree = tidy_tree();
     tree.files.insert(path.to_string(), text.to_string());
     rule(&tree).join("\n")
 }
 
 #[test]
 fn a_tidy_tree_breaks_no_rule() {
-    let problems: Vec<String> = rules::ALL.iter().flat_map(|rule| rule(&tidy())).collect();
+    let problems: Vec<String> = rules::ALL.iter().flat_map(|rule| rule(&tidy_tree())).collect();
     assert_eq!(problems, Vec::<String>::new());
 }
 
@@ -68,19 +68,19 @@ fn every_rule_fires() {
     let half_done = concat!("//! Half done.\nfn f() {\n    to", "do!()\n}\n");
     let skipped = concat!("//! Skipped.\n#[test]\n#[ign", "ore = \"slow\"]\nfn f() {}\n");
     let own_version = manifest("sim", &["iosdb-core"]).replace("iosdb-core.workspace = true", "iosdb-core = \"1\"");
-    let after = format!("//! Quotes.\nconst A: &str = r#\"a\n\"#;\n{}\n", "x".repeat(121));
+    let long_after_raw_string = format!("//! Quotes.\nconst A: &str = r#\"a\n\"#;\n{}\n", "x".repeat(121));
     let page = page_of_faults();
-    let broken = |what: &str, by: &str| page.replacen(what, by, 1);
-    let [renumbered, gone, bare, nowhere] = [
-        broken("| 23 |", "| 24 |"),
-        broken("calm", "gone"),
-        broken("`scenarios/calm.ios`", ""),
-        broken("lib.rs", "gone.rs"),
+    let page_with = |original: &str, replacement: &str| page.replacen(original, replacement, 1);
+    let [renumbered, missing_test, no_tests, missing_file] = [
+        page_with("| 23 |", "| 24 |"),
+        page_with("calm", "gone"),
+        page_with("`scenarios/calm.ios`", ""),
+        page_with("lib.rs", "gone.rs"),
     ];
-    let stray = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
-    let helper = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
+    let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
+    let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_MAX + 1);
-    let endless = "word ".repeat(2000);
+    let oversized = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
     let cases: [(rules::Rule, &str, &str, &str); 40] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "opens without"),
@@ -90,7 +90,7 @@ fn every_rule_fires() {
         (rules::leftovers, "sim/src/a.rs", skipped, "a.rs:3"),
         (rules::leftovers, "README.md", concat!("run it in /wo", "rk/main\n"), "README.md:1"),
         (rules::long_lines, "sim/src/a.rs", &long, "a.rs:1: longer than 120"),
-        (rules::long_lines, "sim/src/a.rs", &after, "a.rs:4: longer than 120"),
+        (rules::long_lines, "sim/src/a.rs", &long_after_raw_string, "a.rs:4: longer than 120"),
         (rules::vague_names, "sim/src/utils.rs", "", "does not say what is in it"),
         (rules::vague_names, "sim/src/common/mod.rs", "", "does not say what is in it"),
         (rules::std_in_core, "core/src/ids.rs", "//! Names.\nextern crate std;\n", "ids.rs:2"),
@@ -112,21 +112,21 @@ fn every_rule_fires() {
         (pages::named_files, "docs/a.md", "see `core/gone/`\n", "names core/gone/"),
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
-        (pages::short_pages, "README.md", &endless, "README.md: 10000 bytes, more than 8192"),
+        (pages::short_pages, "README.md", &oversized, "README.md: 10000 bytes, more than 8192"),
         (cycles::import_cycles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
         (faults::prototype_faults, faults::PAGE, &renumbered, "has not one row for each"),
-        (faults::prototype_faults, faults::PAGE, &gone, "fault 1 names scenarios/gone.ios"),
-        (faults::prototype_faults, faults::PAGE, &bare, "fault 1 has no test"),
-        (faults::prototype_faults, faults::PAGE, &nowhere, "fault 1 does not say in which"),
-        (faults::prototype_faults, "sim/src/f.rs", helper, "fault 2 names sim/src/f.rs::f02_it_stays_away, which"),
-        (faults::prototype_faults, "sim/src/g.rs", stray, "g.rs::f07_nobody_knows is named after fault 7, whose"),
+        (faults::prototype_faults, faults::PAGE, &missing_test, "fault 1 names scenarios/gone.ios"),
+        (faults::prototype_faults, faults::PAGE, &no_tests, "fault 1 has no test"),
+        (faults::prototype_faults, faults::PAGE, &missing_file, "fault 1 does not say in which"),
+        (faults::prototype_faults, "sim/src/f.rs", not_a_test, "fault 2 names sim/src/f.rs::f02_it_stays_away, which"),
+        (faults::prototype_faults, "sim/src/g.rs", unlisted, "g.rs::f07_nobody_knows is named after fault 7, whose"),
         (faults::prototype_faults, "core/tests/golden/f03_a.txt", "So.\n", "golden/f03_a.txt is named after fault 3"),
         (rules::gate, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
     ];
-    for (rule, path, text, printed) in cases {
+    for (rule, path, text, expected) in cases {
         let problems = check(rule, path, text);
-        assert!(problems.contains(printed), "{path}: expected `{printed}`, got `{problems}`");
+        assert!(problems.contains(expected), "{path}: expected `{expected}`, got `{problems}`");
     }
     let fired: Vec<rules::Rule> = cases.iter().map(|(rule, ..)| *rule).collect();
     for (position, rule) in rules::ALL.iter().enumerate() {

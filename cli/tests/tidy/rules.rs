@@ -34,8 +34,8 @@ pub const ALL: [Rule; 18] = [
 
 /// Every Rust file begins with a header that says what it is for.
 pub fn headers(tree: &Tree) -> Vec<String> {
-    let bare = tree.ending(".rs").filter(|(_, text)| !text.starts_with("//! "));
-    bare.map(|(path, _)| format!("{path}: opens without a `//!` header that says what it is for")).collect()
+    let headerless = tree.ending(".rs").filter(|(_, text)| !text.starts_with("//! "));
+    headerless.map(|(path, _)| format!("{path}: opens without a `//!` header that says what it is for")).collect()
 }
 
 /// The maximum number of doc comments with only one or two words. Most such comments just repeat the name.
@@ -63,7 +63,7 @@ pub fn terse_comments(tree: &Tree) -> Vec<String> {
 /// Nothing is left half done, skipped, or tied to one machine. (The forbidden words are split in two, so that this file
 /// does not break its own rule.)
 pub fn leftovers(tree: &Tree) -> Vec<String> {
-    const LEFT: [&str; 9] = [
+    const MARKERS: [&str; 9] = [
         concat!("to", "do!"),
         concat!("unimpl", "emented!"),
         concat!("FIX", "ME"),
@@ -77,8 +77,8 @@ pub fn leftovers(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in &tree.files {
         for (line, number) in text.lines().zip(1..) {
-            let found = LEFT.iter().filter(|left| line.contains(**left));
-            problems.extend(found.map(|left| format!("{path}:{number}: `{left}` is a leftover")));
+            let found = MARKERS.iter().filter(|marker| line.contains(**marker));
+            problems.extend(found.map(|marker| format!("{path}:{number}: `{marker}` is a leftover")));
         }
     }
     problems
@@ -89,14 +89,15 @@ pub fn leftovers(tree: &Tree) -> Vec<String> {
 pub fn long_lines(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.ending(".rs") {
-        let mut quoting = false;
+        let mut in_raw_string = false;
         for (line, number) in text.lines().zip(1..) {
             let is_row = line.starts_with("//! |") || line.trim_start().starts_with("/// |");
-            let begins = line.contains("r#\"");
-            if line.chars().count() > 120 && !is_row && !quoting && !begins {
+            let opens_raw_string = line.contains("r#\"");
+            if line.chars().count() > 120 && !is_row && !in_raw_string && !opens_raw_string {
                 problems.push(format!("{path}:{number}: longer than 120 characters"));
             }
-            quoting = (quoting || begins) && !line.trim_end_matches([',', ')', ']', ';']).ends_with("\"#");
+            in_raw_string =
+                (in_raw_string || opens_raw_string) && !line.trim_end_matches([',', ')', ']', ';']).ends_with("\"#");
         }
     }
     problems
@@ -105,8 +106,8 @@ pub fn long_lines(tree: &Tree) -> Vec<String> {
 /// The name of a file must say what is in it. These names say nothing.
 pub fn vague_names(tree: &Tree) -> Vec<String> {
     const VAGUE: [&str; 8] = ["utils", "util", "common", "helpers", "helper", "types", "misc", "shared"];
-    let parts = |path: &str| path.split(['/', '.']).any(|part| VAGUE.contains(&part));
-    let vague = tree.ending(".rs").filter(|(path, _)| parts(path));
+    let is_vague = |path: &str| path.split(['/', '.']).any(|part| VAGUE.contains(&part));
+    let vague = tree.ending(".rs").filter(|(path, _)| is_vague(path));
     vague.map(|(path, _)| format!("{path}: the name does not say what is in it")).collect()
 }
 
@@ -114,16 +115,17 @@ pub fn vague_names(tree: &Tree) -> Vec<String> {
 pub fn std_in_core(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.ending(".rs").filter(|(path, _)| path.starts_with("core/") && path.contains("/src/")) {
-        let mut before = "";
+        let mut previous_line = "";
         for (line, number) in text.lines().zip(1..) {
-            if line.contains("extern crate std") && before.trim() != "#[cfg(test)]" {
+            if line.contains("extern crate std") && previous_line.trim() != "#[cfg(test)]" {
                 problems.push(format!("{path}:{number}: std belongs to the core only under cfg(test)"));
             }
-            before = line;
+            previous_line = line;
         }
         if path.ends_with("/src/lib.rs") {
-            let kept = ["#![no_std]", "#![forbid(unsafe_code)]"].into_iter().filter(|kept| !text.contains(kept));
-            problems.extend(kept.map(|kept| format!("{path}: `{kept}` is gone")));
+            let missing =
+                ["#![no_std]", "#![forbid(unsafe_code)]"].into_iter().filter(|attribute| !text.contains(attribute));
+            problems.extend(missing.map(|attribute| format!("{path}: `{attribute}` is gone")));
         }
     }
     problems
@@ -133,14 +135,15 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
 pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
     const PROTOCOL_FOLDERS: [&str; 4] =
         ["core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
-    const TRACES: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
+    const PATTERNS: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
     let mut problems = Vec::new();
     for (path, text) in
-        tree.ending(".rs").filter(|(path, _)| PROTOCOL_FOLDERS.iter().any(|kept| path.starts_with(kept)))
+        tree.ending(".rs").filter(|(path, _)| PROTOCOL_FOLDERS.iter().any(|folder| path.starts_with(folder)))
     {
         let code = text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//"));
-        let traces = code.filter(|(line, _)| TRACES.iter().any(|trace| line.contains(trace)));
-        problems.extend(traces.map(|(_, number)| format!("{path}:{number}: the protocol must not know the service")));
+        let violations = code.filter(|(line, _)| PATTERNS.iter().any(|pattern| line.contains(pattern)));
+        problems
+            .extend(violations.map(|(_, number)| format!("{path}:{number}: the protocol must not know the service")));
     }
     problems
 }
@@ -157,11 +160,11 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// A crate must not have its own linter configuration, which would replace the root's, including the bans in it.
+/// A crate must not have its own linter configuration, which would replace the root's, including its bans.
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
-    let own = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
-    own.map(|path| format!("{path}: one linter file for the workspace, at its root")).collect()
+    let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
+    nested.map(|path| format!("{path}: one linter file for the workspace, at its root")).collect()
 }
 
 /// Every workspace member takes lints and dependencies from the workspace, and only the core may be published.
@@ -187,8 +190,8 @@ pub fn arrows(tree: &Tree) -> Vec<String> {
     let members = members(tree);
     let names: BTreeSet<&str> = members.iter().map(|(name, _)| name.as_str()).collect();
     // The page leaves out test dependencies, and dependencies that are implied by others.
-    let direct = |of: &str| -> BTreeSet<&str> {
-        let manifest = members.iter().find(|(name, _)| name == of).map(|(_, manifest)| manifest);
+    let direct = |package: &str| -> BTreeSet<&str> {
+        let manifest = members.iter().find(|(name, _)| name == package).map(|(_, manifest)| manifest);
         let used = manifest.and_then(|manifest| manifest.get("dependencies")?.as_table());
         names.iter().copied().filter(|name| used.is_some_and(|used| used.contains_key(*name))).collect()
     };
@@ -256,12 +259,12 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
     problems
 }
 
-/// The CI script `.ci/run` must run the commands of the README. There are two exceptions: `ios dev` runs until it is
-/// stopped, so it has its own test, and CI only has to start the comparison with other systems.
+/// The CI script `.ci/run` must run the commands of the README. There are two exceptions. `ios dev` runs until it is
+/// stopped, so it has its own test. The comparison with other systems must run, but may have different arguments.
 pub fn gate(tree: &Tree) -> Vec<String> {
     const COMMAND: &str = "cargo test --workspace";
     let text = |path| tree.files.get(path).map_or("", String::as_str);
-    let (readme, gate) = (text("README.md"), text(".ci/run"));
+    let (readme, ci_script) = (text("README.md"), text(".ci/run"));
     let mut problems = Vec::new();
     if !readme.contains(COMMAND) {
         problems.push(format!("README.md: does not say `{COMMAND}`, which is how this is tested"));
@@ -269,19 +272,20 @@ pub fn gate(tree: &Tree) -> Vec<String> {
     let blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let commands = blocks.flat_map(str::lines).filter(|line| !line.contains(" dev "));
     let commands = commands.map(|line| if line.starts_with("cargo ") { line } else { line.split(' ').next().unwrap() });
-    for command in commands.chain([COMMAND]).filter(|command| !gate.contains(command)) {
+    for command in commands.chain([COMMAND]).filter(|command| !ci_script.contains(command)) {
         problems.push(format!(".ci/run: does not run `{command}`, as the README does"));
     }
     problems
 }
 
 /// Packages that are not members of the workspace.
-const OUTSIDE: [&str; 2] = ["bench/", "fuzz/cargo-fuzz/"];
+const NON_MEMBERS: [&str; 2] = ["bench/", "fuzz/cargo-fuzz/"];
 
 /// The name and manifest of each workspace member.
 fn members(tree: &Tree) -> Vec<(String, toml::Table)> {
     let mut members = Vec::new();
-    for (path, text) in tree.ending("/Cargo.toml").filter(|(path, _)| !OUTSIDE.iter().any(|out| path.starts_with(out)))
+    for (path, text) in
+        tree.ending("/Cargo.toml").filter(|(path, _)| !NON_MEMBERS.iter().any(|dir| path.starts_with(dir)))
     {
         let manifest: toml::Table = text.parse().unwrap_or_else(|error| panic!("{path}: {error}"));
         let name = manifest["package"]["name"].as_str().expect("a package has a name").to_string();

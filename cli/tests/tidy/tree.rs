@@ -1,8 +1,8 @@
-//! The files of the workspace, as contents by path.
+//! The files of the workspace, as a map from path to content.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-/// Paths relative to the root, with `/`, and the text of each file.
+/// The text of each file, keyed by its `/`-separated path relative to the root.
 #[derive(Clone, Default)]
 pub struct Tree {
     /// Code, pages, manifests, scripts, scenarios and the CI script are stored with their text. All other files are
@@ -25,7 +25,7 @@ impl Tree {
     fn read(&mut self, folder: &Path, prefix: &str) {
         for entry in fs::read_dir(folder).expect("a folder of the workspace can be listed") {
             let entry = entry.expect("a folder of the workspace can be listed");
-            let name = entry.file_name().into_string().expect("names in the workspace are text");
+            let name = entry.file_name().into_string().expect("file names in the workspace are UTF-8");
             let path = format!("{prefix}{name}");
             if entry.path().is_dir() {
                 if !IGNORED.contains(&name.as_str()) {
@@ -38,20 +38,20 @@ impl Tree {
         }
     }
 
-    /// A tree of these files.
+    /// A tree built from `(path, text)` pairs.
     pub fn synthetic(files: &[(&str, &str)]) -> Self {
         Tree { files: files.iter().map(|(path, text)| (path.to_string(), text.to_string())).collect() }
     }
 
-    /// The files whose path ends with `end`.
-    pub fn ending(&self, end: &str) -> impl Iterator<Item = (&str, &str)> {
+    /// The files whose path ends with `suffix`.
+    pub fn ending(&self, suffix: &str) -> impl Iterator<Item = (&str, &str)> {
         self.files
             .iter()
-            .filter(move |(path, _)| path.ends_with(end))
+            .filter(move |(path, _)| path.ends_with(suffix))
             .map(|(path, text)| (path.as_str(), text.as_str()))
     }
 }
 
 fn is_handwritten(path: &str) -> bool {
-    [".rs", ".md", ".toml", ".ios", ".txt"].iter().any(|end| path.ends_with(end)) || path == ".ci/run"
+    [".rs", ".md", ".toml", ".ios", ".txt"].iter().any(|suffix| path.ends_with(suffix)) || path == ".ci/run"
 }

@@ -16,15 +16,15 @@ const LEADER: NodeId = NodeId(0);
 const IN_FLIGHT: u64 = 64;
 const CONNECTION: ConnectionId = ConnectionId(1);
 
-fn config(node: u8, batch: usize) -> NodeConfig {
+fn config(node: u8, batch_size: usize) -> NodeConfig {
     let members = (0..NODES).map(NodeId).collect();
     let draft = ConfigurationDraft { members, window: IN_FLIGHT, session_ttl: Span::secs(3600), ..Default::default() };
-    let mut options = Options { max_batch: batch, ..Options::default() };
+    let mut options = Options { max_batch: batch_size, ..Options::default() };
     options.journal.persistence = Persistence::None;
-    NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("valid"), options }
+    NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("the draft is valid"), options }
 }
 
-fn formatted(node: u8, config: &NodeConfig) -> RamDisk {
+fn formatted_disk(node: u8, config: &NodeConfig) -> RamDisk {
     let mut disk = RamDisk::default();
     for action in journal::format(NodeId(node), DiskNonce(u128::from(node) + 1), &config.configuration) {
         disk.perform(&action);
@@ -71,13 +71,13 @@ pub struct ReplicaCluster {
 }
 
 impl ReplicaCluster {
-    /// A cluster with a leader, and `batch` requests in each batch.
-    pub fn new(batch: usize) -> Self {
+    /// A cluster with a leader, and `batch_size` requests in each batch.
+    pub fn new(batch_size: usize) -> Self {
         let members = (0..NODES).map(|node| {
-            let config = config(node, batch);
+            let config = config(node, batch_size);
             let options = config.options.journal.clone();
             let genesis = config.configuration.genesis_hash();
-            let disk = &mut formatted(node, &config);
+            let disk = &mut formatted_disk(node, &config);
             let (journal, recovered) = Journal::open(NodeId(node), genesis, options, disk).expect("a fresh disk opens");
             let mut rng = ChaCha8Rng::seed_from_u64(u64::from(node));
             let genesis = EpochConfiguration::genesis(config.configuration.clone());
@@ -101,14 +101,15 @@ impl ReplicaCluster {
         }
         while !self.members.iter().any(|member| member.replica.role() == Role::Leader) {
             self.exchange();
-            self.now = self.members.iter().map(|member| member.replica.deadline(self.now, None)).min().expect("three");
+            self.now =
+                self.members.iter().map(|member| member.replica.deadline(self.now, None)).min().expect("has members");
             for member in &mut self.members {
                 member.turn(self.now, Replica::wake);
             }
         }
         self.exchange();
-        let leads = |member: &BenchReplica| member.replica.role() == Role::Leader;
-        self.leader = self.members.iter().position(leads).expect("just seen");
+        let is_leader = |member: &BenchReplica| member.replica.role() == Role::Leader;
+        self.leader = self.members.iter().position(is_leader).expect("a leader was elected");
     }
 
     /// Delivers messages until none is left.
@@ -121,7 +122,7 @@ impl ReplicaCluster {
                 for output in out.drain(..) {
                     let Output::Send { to, message } = output else { continue };
                     delivered = true;
-                    let last = to.iter().last().expect("someone");
+                    let last = to.iter().last().expect("a message has a recipient");
                     to.without(last).iter().for_each(|to| self.deliver(from, to, message.clone()));
                     self.deliver(from, last, message);
                 }
@@ -135,8 +136,8 @@ impl ReplicaCluster {
         self.members[usize::from(to.0)].turn(self.now, |replica, turn| replica.receive(turn, from, message));
     }
 
-    /// Commits this many batches.
-    pub fn run(&mut self, commits: u64, batch: usize) {
+    /// Commits `commits` batches of `batch_size` requests each.
+    pub fn run(&mut self, commits: u64, batch_size: usize) {
         let payload = Bytes::from_static(&[7; 16]);
         let session = SessionId { index: Index(1), position: 0 };
         let target = self.members[self.leader].applied.plus(commits);
@@ -145,7 +146,7 @@ impl ReplicaCluster {
             for _ in 0..IN_FLIGHT {
                 let now = self.now;
                 let member = &mut self.members[self.leader];
-                for _ in 0..batch {
+                for _ in 0..batch_size {
                     sequence += 1;
                     let request = RequestKey::Write(session, Sequence(sequence));
                     let (sequence, acked) = (Sequence(sequence), Sequence(0));
@@ -195,9 +196,9 @@ impl StepObserver for Replies {
 }
 
 impl NodeCluster {
-    /// A cluster with a leader, and `batch` requests in each batch.
-    pub fn new(batch: usize) -> Self {
-        let NodeConfig { configuration, options, .. } = config(0, batch);
+    /// A cluster with a leader, and `batch_size` requests in each batch.
+    pub fn new(batch_size: usize) -> Self {
+        let NodeConfig { configuration, options, .. } = config(0, batch_size);
         let mut cluster = RamCluster::formatted(configuration, options, Store::default(), Replies(0));
         cluster.start_all();
         assert!(cluster.elect(LEADER));
@@ -207,19 +208,19 @@ impl NodeCluster {
         Self { cluster, session }
     }
 
-    /// Commits this many batches.
-    pub fn run(&mut self, commits: u64, batch: usize) {
+    /// Commits `commits` batches of `batch_size` requests each.
+    pub fn run(&mut self, commits: u64, batch_size: usize) {
         let Self { cluster, session } = self;
         let session = *session;
         let value = [7; 64];
-        let target = cluster.observer.0 + commits * batch as u64;
+        let target = cluster.observer.0 + commits * batch_size as u64;
         let mut sequence = 0;
         // A session has at most 64 requests in flight.
-        let rounds = IN_FLIGHT / batch as u64;
+        let rounds = IN_FLIGHT / batch_size as u64;
         while cluster.observer.0 < target {
             let acked = Sequence(sequence);
             for _ in 0..rounds {
-                for _ in 0..batch {
+                for _ in 0..batch_size {
                     sequence += 1;
                     let key = (sequence % 10_000).to_le_bytes();
                     let put = iosdb_store::Operation::put(&key, &value);

@@ -1,4 +1,4 @@
-//! Benchmark of the core: how many requests per second three nodes in one thread commit, without disk and network. Run
+//! Benchmark of the core: how many requests per second three nodes in one thread commit, without disk or network. Run
 //! it with `cargo bench --workspace --bench agreement`.
 //!
 //! It measures two things, each with batches of 1 and of 16 requests: the replica alone (proposing, replication,
@@ -19,8 +19,8 @@ const RUNS: usize = 5;
 /// Usage: `cargo bench --workspace --bench agreement [-- replica|replica-1|replica-16|node|node-1|node-16 ...]`
 fn main() {
     let wanted: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
-    let is_wanted = |what: &str, batch: usize| {
-        wanted.is_empty() || wanted.iter().any(|name| *name == what || *name == format!("{what}-{batch}"))
+    let is_wanted = |layer: &str, batch: usize| {
+        wanted.is_empty() || wanted.iter().any(|name| *name == layer || *name == format!("{layer}-{batch}"))
     };
     for batch in [1, 16] {
         if is_wanted("replica", batch) {
@@ -35,7 +35,7 @@ fn main() {
 }
 
 /// Prints the requests committed per second by the whole cluster. Building and dropping the cluster is not measured.
-fn report<C>(what: &str, batch: usize, requests: u64, build: impl Fn(usize) -> C, run: impl Fn(&mut C, u64, usize)) {
+fn report<C>(layer: &str, batch: usize, requests: u64, build: impl Fn(usize) -> C, run: impl Fn(&mut C, u64, usize)) {
     let mut rates: Vec<u64> = (0..RUNS)
         .map(|_| {
             let mut cluster = build(batch);
@@ -46,5 +46,5 @@ fn report<C>(what: &str, batch: usize, requests: u64, build: impl Fn(usize) -> C
         })
         .collect();
     rates.sort_unstable();
-    println!("{what:8} batch {batch:2}: {:9} requests/s  (runs: {rates:?})", rates[RUNS / 2]);
+    println!("{layer:8} batch {batch:2}: {:9} requests/s  (runs: {rates:?})", rates[RUNS / 2]);
 }

@@ -27,8 +27,7 @@ const OVERLOADED_ATTEMPTS: u32 = 4;
 /// The longest retry delay that an overloaded node may request.
 const HINT_MAX: Span = Span::secs(5);
 
-/// Number of refusals for lack of a leader after which the backoff stops doubling, because an election usually ends
-/// quickly.
+/// The backoff stops doubling after this many "no leader" refusals, because an election usually ends quickly.
 const ELECTION_STEPS: u32 = 3;
 
 /// After this many further refusals (about 400 ms by default), the backoff resumes doubling. Otherwise many clients
@@ -75,7 +74,7 @@ impl Client {
                     ClientResponse::Members { tag, node, cluster, members } if Tag(tag) == connection => {
                         self.handle_members(turn, (endpoint, connection), node, cluster, members);
                     }
-                    // Before the member has named its cluster, its answers to other requests do not count.
+                    // Other answers are ignored until the member confirms that it belongs to the client's cluster.
                     _ => turn.ignore(IgnoredAnswer::Unasked),
                 }
                 return;
@@ -104,7 +103,7 @@ impl Client {
                 }
                 _ => turn.ignore(IgnoredAnswer::Unasked),
             },
-            // The answer to a suggested election only shows that the node is alive.
+            // The answer to an election suggestion only shows that the node is alive.
             ClientResponse::Done { tag } if Tag(tag) == connection && self.has_suggested_on(connection) => {}
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.session_request_done(turn, (endpoint, connection), Tag(tag)),
@@ -200,14 +199,14 @@ impl Client {
         }
     }
 
-    /// The operation that waits for the answer to a request, if that request was sent.
+    /// The operation that awaits the answer to `request`, provided that the request was sent.
     fn pending_operation(&self, request: RequestKey) -> Option<Tag> {
         match request {
             RequestKey::Write(id, sequence) => {
                 self.session.as_ref().filter(|s| s.id() == id)?.pending_operation(sequence)
             }
-            // Ignores forged answers: a write is never answered by its tag, and only requests that were sent have an
-            // answer.
+            // Ignores forged answers: the answer to a write is never keyed by tag, and an unsent request cannot have
+            // an answer.
             RequestKey::Tag(tag) => {
                 let operation = self.operations.get(Tag(tag))?;
                 let was_sent = operation.first_sent.is_some() && !operation.is_write();
@@ -350,8 +349,8 @@ impl Client {
         }
         let leads_elsewhere = leader.is_some() && self.links.current() != endpoint;
         let operation = self.operations.get_mut(tag);
-        // Of consecutive redirects, only every second one is followed without backoff, because two nodes might name
-        // each other as the leader.
+        // Of consecutive redirects, only every second one is followed without backoff, because two nodes might each
+        // report the other as the leader.
         operation.was_redirected = leads_elsewhere && !operation.was_redirected;
         let wait = if operation.was_redirected { Span::ZERO } else { self.backoff(doublings) };
         self.operations.set_phase(tag, Phase::Waiting(turn.now + wait));
@@ -360,8 +359,8 @@ impl Client {
         }
     }
 
-    /// Delays an operation by an overloaded node's `hint`, a jitter of up to `hint`, and `backoff`. Ends the operation
-    /// if the time left for the next attempt would be shorter than that delay.
+    /// Delays an operation by the sum of an overloaded node's `hint`, a jitter of up to `hint`, and `backoff`. Ends the
+    /// operation if the time left for the next attempt would be shorter than that delay.
     fn delay_for_overload(&mut self, turn: &mut Turn, tag: Tag, hint: Span, backoff: Span) {
         if let Some(session) = &mut self.session {
             session.hold_back();
@@ -414,9 +413,9 @@ impl Client {
         }
     }
 
-    /// Ends an attempt whose outcome is unknown. A session request ends with its attempt, and a new one starts if it is
-    /// still needed. So an answer always belongs to a known attempt, and gives a lower bound on when the cluster last
-    /// saw the session.
+    /// Ends an attempt whose outcome is unknown. A session request is never retried: if it is still needed, a new one
+    /// starts. So an answer always belongs to a known attempt, and gives a lower bound on when the cluster last saw the
+    /// session.
     fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
             self.lost_session_requests = self.lost_session_requests.saturating_add(1);

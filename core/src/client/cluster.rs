@@ -2,8 +2,8 @@
 //!
 //! An address proves nothing: after a member has died, or because of a typing error, another cluster might listen
 //! there. So the first request on a new connection is [`Body::Members`](crate::message::Body::Members), and no other is
-//! sent until the answer names the client's cluster. The first cluster that is confirmed remains the client's cluster
-//! for the client's whole lifetime.
+//! sent until the member confirms that it belongs to the client's cluster. Once a cluster is chosen, the client stays
+//! with it for its whole lifetime.
 //!
 //! # The rules
 //! A cluster *accounts for* a given endpoint if the cluster answers there, or lists exactly this address for one of its
@@ -18,7 +18,7 @@
 //!    that are down: they must not outnumber the failures that the cluster tolerates. In a tie, no cluster is chosen.
 //!
 //! So a foreign cluster with one member is never chosen for three given endpoints, even if the other two are down,
-//! because that cluster cannot lose any member. A cluster is chosen if a quorum of it answers, whatever addresses its
+//! because that cluster tolerates no failure. A cluster is chosen if a quorum of it answers, whatever addresses its
 //! members have.
 
 use crate::{
@@ -33,7 +33,7 @@ use alloc::{
 };
 
 /// Maximum number of endpoints remembered as belonging to other clusters.
-const OTHERS_MAX: usize = 64;
+const FOREIGN_ENDPOINTS_MAX: usize = 64;
 
 /// The client's cluster, or the answers collected until it is known.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ pub struct ClusterChoice {
     chosen_address: Option<String>,
     /// The given endpoints without duplicates. Empty once the cluster is known.
     given: Vec<GivenEndpoint>,
-    /// Endpoints whose latest answer came from another cluster; at most [`OTHERS_MAX`].
+    /// Endpoints whose latest answer came from another cluster; at most [`FOREIGN_ENDPOINTS_MAX`].
     others: BTreeMap<String, ClusterId>,
 }
 
@@ -82,7 +82,7 @@ struct Evidence {
 }
 
 impl Evidence {
-    /// Whether the members that answer are at least two, and enough to commit a write.
+    /// Whether enough members answer to commit a write, and at least two.
     fn has_quorum(&self) -> bool {
         self.responders.len() >= usize::from(self.cluster.quorum).max(2)
     }
@@ -115,7 +115,7 @@ impl ClusterChoice {
             let Response::Member { cluster: ClusterFacts { id, .. }, .. } = response else { continue };
             if id == cluster {
                 self.chosen_address.get_or_insert(address);
-            } else if self.others.len() < OTHERS_MAX {
+            } else if self.others.len() < FOREIGN_ENDPOINTS_MAX {
                 self.others.insert(address, id);
             }
         }
@@ -131,17 +131,17 @@ impl ClusterChoice {
     ) {
         match (self.chosen, cluster) {
             (Some(chosen), Some(cluster)) if cluster.id != chosen => {
-                if self.others.len() < OTHERS_MAX {
+                if self.others.len() < FOREIGN_ENDPOINTS_MAX {
                     self.others.insert(address.to_string(), cluster.id);
                 }
             }
             (Some(_), _) => _ = self.others.remove(address),
-            (None, None) => self.note(address, Response::NotBootstrapped),
+            (None, None) => self.record_and_decide(address, Response::NotBootstrapped),
             (None, Some(cluster)) => {
                 let is_listed =
                     |position: &usize| members.values().any(|listed| *listed == self.given[*position].address);
                 let lists = (0..self.given.len()).filter(is_listed).collect();
-                self.note(address, Response::Member { node, cluster, lists });
+                self.record_and_decide(address, Response::Member { node, cluster, lists });
             }
         }
     }
@@ -149,7 +149,7 @@ impl ClusterChoice {
     /// Records that no member has answered at this address. An earlier answer still counts.
     pub fn record_silence(&mut self, address: &str) {
         if self.given.iter().any(|given| given.address == address && matches!(given.response, Response::Unasked)) {
-            self.note(address, Response::Silent);
+            self.record_and_decide(address, Response::Silent);
         }
     }
 
@@ -163,7 +163,7 @@ impl ClusterChoice {
         self.chosen_address.take()
     }
 
-    fn note(&mut self, address: &str, response: Response) {
+    fn record_and_decide(&mut self, address: &str, response: Response) {
         if let Some(given) = self.given.iter_mut().find(|given| given.address == address) {
             given.response = response;
         }
@@ -174,37 +174,38 @@ impl ClusterChoice {
 
     /// Applies the rules in the module documentation.
     fn decide(&self) -> Option<ClusterId> {
-        let all = self.given.len();
-        let claims = self.claims();
-        let settles = |claim: &&Evidence| claim.accounted == all || claim.answers * 2 > all && claim.has_quorum();
-        if let Some(claim) = claims.iter().find(settles) {
-            return Some(claim.cluster.id);
+        let total = self.given.len();
+        let candidates = self.collect_evidence();
+        let is_decisive =
+            |evidence: &&Evidence| evidence.accounted == total || evidence.answers * 2 > total && evidence.has_quorum();
+        if let Some(evidence) = candidates.iter().find(is_decisive) {
+            return Some(evidence.cluster.id);
         }
         if self.is_open() {
             return None;
         }
-        let may_own = |claim: &&Evidence| {
-            let spare = claim.cluster.members.saturating_sub(claim.cluster.quorum);
-            claim.has_quorum() || all - claim.accounted <= usize::from(spare)
+        let is_plausible = |evidence: &&Evidence| {
+            let tolerated_failures = evidence.cluster.members.saturating_sub(evidence.cluster.quorum);
+            evidence.has_quorum() || total - evidence.accounted <= usize::from(tolerated_failures)
         };
-        let fit: Vec<&Evidence> = claims.iter().filter(may_own).collect();
-        let most = fit.iter().map(|claim| claim.accounted).max()?;
-        let mut best = fit.into_iter().filter(|claim| claim.accounted == most);
-        best.next().filter(|_| best.next().is_none()).map(|claim| claim.cluster.id)
+        let plausible: Vec<&Evidence> = candidates.iter().filter(is_plausible).collect();
+        let max_accounted = plausible.iter().map(|evidence| evidence.accounted).max()?;
+        let mut best = plausible.into_iter().filter(|evidence| evidence.accounted == max_accounted);
+        best.next().filter(|_| best.next().is_none()).map(|evidence| evidence.cluster.id)
     }
 
     /// The evidence for each cluster that has answered, in the order of the endpoints.
-    fn claims(&self) -> Vec<Evidence> {
-        let mut claims: Vec<Evidence> = Vec::new();
+    fn collect_evidence(&self) -> Vec<Evidence> {
+        let mut candidates: Vec<Evidence> = Vec::new();
         for given in &self.given {
             let Response::Member { cluster, .. } = &given.response else { continue };
-            if claims.iter().any(|claim| claim.cluster.id == cluster.id) {
+            if candidates.iter().any(|evidence| evidence.cluster.id == cluster.id) {
                 continue;
             }
             let (mut positions, mut answers, mut responders) = (BTreeSet::new(), 0, BTreeSet::new());
             for (position, GivenEndpoint { response, .. }) in self.given.iter().enumerate() {
-                if let Response::Member { node, cluster: same, lists } = response
-                    && same.id == cluster.id
+                if let Response::Member { node, cluster: reported, lists } = response
+                    && reported.id == cluster.id
                 {
                     answers += 1;
                     responders.insert(*node);
@@ -212,13 +213,13 @@ impl ClusterChoice {
                     positions.extend(lists);
                 }
             }
-            claims.push(Evidence { cluster: *cluster, answers, responders, accounted: positions.len() });
+            candidates.push(Evidence { cluster: *cluster, answers, responders, accounted: positions.len() });
         }
-        claims
+        candidates
     }
 
-    /// Explains why no request was sent to endpoints that answer, and what to do. `None` if no endpoint's answer
-    /// explains it.
+    /// Explains why no request was sent although some endpoints answer, and what to do about it. `None` if their
+    /// answers are not the cause.
     pub fn obstacle(&self) -> Option<String> {
         if let Some(chosen) = self.chosen {
             let others: Vec<String> =
@@ -239,8 +240,9 @@ impl ClusterChoice {
                  start the members that do not answer"
             ));
         }
-        let waits = self.given.iter().any(|given| matches!(given.response, Response::NotBootstrapped));
-        waits.then(|| format!("the cluster is not bootstrapped yet, which takes all of its members: {responses}"))
+        let awaits_bootstrap = self.given.iter().any(|given| matches!(given.response, Response::NotBootstrapped));
+        awaits_bootstrap
+            .then(|| format!("the cluster is not bootstrapped yet, which takes all of its members: {responses}"))
     }
 }
 

@@ -12,7 +12,7 @@ use alloc::string::String;
 use bytes::Bytes;
 use core::fmt;
 
-/// The position of an address in the list given to the client. Learned addresses follow after the given ones.
+/// The position of an address in the list given to the client. Learned addresses follow the given ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct EndpointId(pub usize);
 
@@ -64,7 +64,7 @@ pub enum ClientInput {
         operation: OperationId,
         execution_mode: ExecutionMode,
         /// The original caller, if the client is a proxy inside a member's process. A remote
-        /// client leaves it anonymous, because its member sets the caller.
+        /// client leaves it anonymous, because the member that it connects to sets the caller.
         caller: Caller,
         /// The request, as the service encodes it.
         payload: Bytes,
@@ -94,7 +94,7 @@ pub enum ClientInput {
     Consumed { watch: WatchId, bytes: usize },
     /// End a watch. No further output is produced for it.
     Unwatch { watch: WatchId },
-    /// The time named by [`super::Client::deadline`] has come.
+    /// The time returned by [`super::Client::deadline`] has come.
     Wake,
     /// Accept no new operations, complete the current ones, end the session, and disconnect. Ends with
     /// [`ClientOutput::Closed`].
@@ -131,7 +131,7 @@ pub enum ClientOutput {
     WatchEnded { watch: WatchId, why: WatchEnd },
     /// A trace event. No behaviour depends on it.
     Note(ClientNote),
-    /// The client is closed. Only refusals of new operations follow.
+    /// The client is closed. From now on it only refuses new operations.
     Closed,
 }
 
@@ -186,7 +186,7 @@ pub enum WhyNotDone {
         last: Option<Refusal>,
     },
     /// Members answered, but none of them is known to belong to the client's cluster, so no request was sent. The text
-    /// names the cluster of each endpoint, and tells what to do.
+    /// names the cluster of each endpoint, and suggests a remedy.
     OtherCluster(String),
     /// The client was closing.
     Closed,
@@ -277,7 +277,7 @@ pub enum IgnoredAnswer {
     Unasked,
     /// The answer refuses an attempt that the client has already abandoned, so it settles nothing.
     EarlierTry,
-    /// The address of a member is invalid, or exceeds the limit on the number of addresses.
+    /// The address of a member is invalid, or the client already has the maximum number of addresses.
     BadAddress,
 }
 
@@ -305,7 +305,7 @@ pub struct ClientOptions {
     /// The client sends a keep-alive for an idle session when this percentage of the session's lifetime has passed
     /// without an answer.
     pub keep_alive_percent: u8,
-    /// After each run of this many failed attempts of one operation, the client suggests an election to the next node.
+    /// Each time one operation has failed this many more attempts, the client suggests an election to the next node.
     /// Zero turns the suggestions off.
     pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
@@ -330,7 +330,7 @@ impl Default for ClientOptions {
     }
 }
 
-/// Maximum number of requests that the cluster accepts in one session above the last acknowledged one.
+/// Maximum number of requests above a session's last acknowledged request that the cluster accepts.
 pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 
 impl ClientOptions {
@@ -350,7 +350,7 @@ impl ClientOptions {
                 "must be from 1 to 50, or an idle session is given up before it is kept alive",
             ),
         ];
-        match rules.into_iter().find(|(_, holds, _)| !holds) {
+        match rules.into_iter().find(|(_, is_valid, _)| !is_valid) {
             Some((name, _, why)) => Err(OptionError { name, why }),
             None => Ok(()),
         }

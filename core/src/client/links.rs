@@ -11,13 +11,13 @@ use alloc::{string::String, vec::Vec};
 /// The longest timeout of an attempt, as a multiple of `try_timeout`.
 const TIMEOUT_GROWTH_MAX: u64 = 8;
 
-/// Maximum number of learned endpoints, as no cluster has more members.
+/// Maximum number of learned endpoints, which is the maximum size of a cluster.
 const LEARNED_MAX: usize = MEMBERS_MAX;
 
 /// Maximum number of redirects followed in a row without success. After that the next endpoint in the ring is asked.
 const HOPS_MAX: u32 = 2;
 /// The client visits the endpoint of an apparently removed member only once in this many laps of the ring.
-const UNLISTED_EVERY: u32 = 4;
+const UNLISTED_VISIT_LAPS: u32 = 4;
 
 /// All endpoints, and the one that attempts go to.
 ///
@@ -73,8 +73,8 @@ struct Link {
     connect_failed: bool,
     /// When the members' addresses were requested; `None` if no such request is pending.
     members_requested_at: Option<Time>,
-    /// The send time of the first request after the last answer. This is kept even if no operation still waits: when
-    /// all deadlines are too short for an answer, the silence must still reveal a dead endpoint.
+    /// The send time of the first request after the last answer. It is kept even if no operation still waits, so that
+    /// a dead endpoint is detected even when all deadlines are shorter than the timeout.
     requested_at: Option<Time>,
     /// How long an attempt, or connecting, may take at this endpoint. A distant node might need longer than
     /// `try_timeout`. With a fixed timeout its answers would be lost with the connection every time.
@@ -176,9 +176,9 @@ impl Links {
     }
 
     /// The next time at which to connect, to abandon a connection attempt, or to close a silent connection.
-    pub fn deadline(&self, wanted: bool) -> Option<Time> {
+    pub fn deadline(&self, needs_connection: bool) -> Option<Time> {
         let current = match self.state(self.current) {
-            LinkState::Down => wanted.then_some(self.connect_at),
+            LinkState::Down => needs_connection.then_some(self.connect_at),
             LinkState::Connecting { until } => Some(until),
             LinkState::Greeted { .. } | LinkState::Up { .. } => None,
         };
@@ -249,8 +249,8 @@ impl Links {
     /// may be new or an earlier answer was lost. If `endpoint` names no leader, a request is due only when the previous
     /// one has timed out.
     pub fn begin_members_request(&mut self, endpoint: EndpointId, leader: Option<NodeId>, now: Time) -> Option<Tag> {
-        let reaches = |leader| self.links.iter().any(|link| link.node == Some(leader));
-        if leader.is_some_and(reaches) {
+        let has_endpoint = |leader| self.links.iter().any(|link| link.node == Some(leader));
+        if leader.is_some_and(has_endpoint) {
             return None;
         }
         let link = &mut self.links[endpoint.0];
@@ -323,13 +323,13 @@ impl Links {
         *timeout = timeout.times(2).min(timeout_max);
     }
 
-    /// Records a success, which resets the count of redirects. `took` is the latency of the answer, and adjusts the
-    /// endpoint's timeout.
-    pub fn record_success(&mut self, endpoint: EndpointId, took: Option<Span>) {
+    /// Records a success, which resets the count of redirects. The `latency` of the answer adjusts the endpoint's
+    /// timeout.
+    pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Span>) {
         self.hops = 0;
         let timeout = &mut self.links[endpoint.0].timeout;
-        if let Some(took) = took {
-            *timeout = Span(timeout.0 / 2).max(took.times(2)).max(self.try_timeout);
+        if let Some(latency) = latency {
+            *timeout = Span(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);
         }
     }
 
@@ -350,8 +350,8 @@ impl Links {
         for link in self.links.iter_mut().filter(|link| link.node == Some(leader)) {
             link.is_unlisted = false;
         }
-        let leads = |link: &Link| link.node == Some(leader) && !link.connect_failed;
-        let found = self.links.iter().position(leads).map(EndpointId);
+        let is_reachable_leader = |link: &Link| link.node == Some(leader) && !link.connect_failed;
+        let found = self.links.iter().position(is_reachable_leader).map(EndpointId);
         match found.filter(|found| *found != self.current && self.hops < HOPS_MAX) {
             Some(endpoint) => {
                 self.current = endpoint;
@@ -362,7 +362,7 @@ impl Links {
         }
     }
 
-    /// Moves to the next endpoint in the ring, and skips the current one.
+    /// Moves to the next endpoint in the ring that is not the current one.
     pub fn advance(&mut self) {
         let count = self.links.len();
         let mut ring = (1..=count).map(|step| (self.ring.0 + step) % count);
@@ -381,7 +381,7 @@ impl Links {
         let link = &self.links[position];
         let given = &self.links[..self.given];
         let is_duplicate = || given.iter().any(|given| given.node == link.node && !given.connect_failed);
-        let is_gone = link.is_unlisted && link.connect_failed && !self.laps.is_multiple_of(UNLISTED_EVERY);
+        let is_gone = link.is_unlisted && link.connect_failed && !self.laps.is_multiple_of(UNLISTED_VISIT_LAPS);
         position >= self.given && (is_gone || is_duplicate())
     }
 
@@ -465,13 +465,13 @@ mod tests {
     fn redirect_loop_does_not_starve_other_endpoints() {
         let mut links = links(4);
         (0..4).for_each(|position| links.confirm(EndpointId(position), Tag(1), NodeId(position as u8)));
-        let mut requested_at = vec![];
+        let mut visited = vec![];
         for _ in 0..3 {
             // n0 knows no leader, and every other node names n0.
             links.advance();
-            requested_at.push(links.current().0);
+            visited.push(links.current().0);
             links.redirect(NodeId(0));
         }
-        assert_eq!(requested_at, [1, 2, 3]);
+        assert_eq!(visited, [1, 2, 3]);
     }
 }

@@ -4,8 +4,8 @@
 //! socket and no clock, so the simulator and the real client run the same code. Many operations share one client. All
 //! of them use its *current* endpoint: a redirect or a timeout moves all operations to another endpoint. The address of
 //! one member is enough to start with, because the client first asks each member for its id, its cluster, and the
-//! addresses of the others. No other request is sent before the member has named the client's cluster.
-//! [`ClusterChoice`] decides which cluster that is.
+//! addresses of the others. No other request is sent until the member confirms that it belongs to the expected
+//! cluster. [`ClusterChoice`] decides which cluster that is.
 //!
 //! # Outcomes
 //! An *attempt* is one request on one connection. It is *open* until it is answered on that connection. It is *settled*
@@ -29,9 +29,9 @@
 //! reported as a trace event.
 //!
 //! After `suggest_election_after` failed attempts of one operation, the client suggests an election to the next node
-//! before it sends the request. That node might have lost contact with the leader too, but not have started an election
-//! yet. The suggestion is not an attempt, and nothing waits for its answer. However many operations fail, suggestions
-//! are sent one at a time, at least `backoff_max` apart.
+//! before it sends the request. That node might also have lost contact with the leader, without having started an
+//! election. The suggestion is not an attempt, and nothing waits for its answer. However many operations fail,
+//! suggestions are sent one at a time, at least `backoff_max` apart.
 //!
 //! # Overload
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
@@ -67,7 +67,7 @@
 //!   expires unused.
 //!
 //! # What the client deliberately does not do
-//! - No order between operations of one client: a caller that needs an order waits for the first operation to complete.
+//! - No ordering of one client's operations: a caller that needs an order waits for the first operation to complete.
 //! - No retry under a new session after an attempt was lost. Only the caller knows whether that is acceptable.
 //! - No connection to any endpoint but the current one, except to receive answers that are still expected elsewhere.
 
@@ -123,8 +123,8 @@ pub struct Client {
     watches: Watches,
     session: Option<Session>,
     session_request: Option<(Tag, SessionRequest)>,
-    /// Number of consecutive session requests whose attempt was lost. Each retry is a new request, so a request's own
-    /// attempt count does not include them.
+    /// Number of consecutive session requests whose attempt was lost. Each retry is a new request, so its own attempt
+    /// count does not include the earlier losses.
     lost_session_requests: u32,
     retry_budget: RetryBudget,
     /// Whether the client has refreshed a lease. From then on it reserves some sequence numbers for refreshes.
@@ -241,7 +241,7 @@ impl Client {
         self.cluster.choose(cluster);
     }
 
-    /// The latest time at which to feed [`ClientInput::Wake`].
+    /// The latest time at which the driver must send [`ClientInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
         let session = self.session.as_ref().filter(|_| self.stage == CloseStage::Open);
         let session = session.and_then(|session| match self.session_request {
@@ -337,8 +337,8 @@ impl Client {
     /// subtracted at random, so that clients that failed together do not retry together.
     fn backoff(&mut self, attempt: u32) -> Span {
         let doubled = self.options.backoff_min.times(1 << attempt.saturating_sub(1).min(32));
-        let whole = doubled.min(self.options.backoff_max).0;
-        Span(whole - random_below(&mut self.rng, whole / 2 + 1))
+        let capped = doubled.min(self.options.backoff_max).0;
+        Span(capped - random_below(&mut self.rng, capped / 2 + 1))
     }
 }
 

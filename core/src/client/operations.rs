@@ -1,4 +1,4 @@
-//! The client's outstanding operations: which can be sent, and which wait until when.
+//! The client's outstanding operations: which are ready to be sent, and when the others are due.
 
 use super::{EndpointId, OperationId, sorted::Sorted};
 use crate::{
@@ -25,7 +25,7 @@ pub(super) struct Operation {
     pub attempts: u32,
     /// Number of attempts refused because the node did not lead.
     pub leaderless: u32,
-    /// Whether the last refusal was followed by an immediate redirect to the leader it named.
+    /// Whether the client immediately followed the last refusal's redirect to the leader.
     pub was_redirected: bool,
     /// The last refusal.
     pub refusal: Option<Refusal>,
@@ -96,7 +96,7 @@ pub(super) enum Inquiry {
     Due(Time),
     /// The inquiry is not answered yet. It was sent after the request, so the request may still be in transit.
     Sent,
-    /// The node does not know the request as a pending write.
+    /// The node answered that the request is not a pending write.
     Denied,
 }
 

@@ -13,7 +13,7 @@ const TOKENS_MAX: u64 = 16;
 pub(super) struct RetryBudget {
     /// Number of tokens missing from a full bucket.
     spent: u64,
-    /// Tokens for elapsed time have been added up to this time.
+    /// The time until which the bucket has been refilled.
     credited: Time,
 }
 

@@ -39,24 +39,24 @@ impl Client {
 
     /// Whether the session may have expired, and no operation in it can still get an answer.
     fn should_abandon_session(&self, now: Time) -> bool {
-        let executing = |tag| self.operations.get(tag).is_some_and(Operation::may_have_executed);
+        let may_have_run = |tag| self.operations.get(tag).is_some_and(Operation::may_have_executed);
         self.session
             .as_ref()
-            .is_some_and(|session| session.may_have_expired(now) && !session.in_flight().any(executing))
+            .is_some_and(|session| session.may_have_expired(now) && !session.in_flight().any(may_have_run))
     }
 
     fn wanted_session_request(&self, now: Time) -> Option<SessionRequest> {
         let Some(session) = &self.session else {
             // Keep waiting for a registration that was sent, even if no write needs it now, because the next write
             // will.
-            let open =
+            let is_in_flight =
                 self.session_request.and_then(|(tag, _)| self.operations.get(tag)).is_some_and(Operation::is_open);
-            let wanted = self.operations.first_queued().is_some() || open && self.stage == CloseStage::Open;
+            let wanted = self.operations.first_queued().is_some() || is_in_flight && self.stage == CloseStage::Open;
             return wanted.then_some(SessionRequest::Register);
         };
-        let keep_alive = self.keep_alive_at(session).is_some_and(|at| now >= at);
+        let is_keep_alive_due = self.keep_alive_at(session).is_some_and(|at| now >= at);
         match self.stage {
-            CloseStage::Open => keep_alive.then_some(SessionRequest::KeepAlive),
+            CloseStage::Open => is_keep_alive_due.then_some(SessionRequest::KeepAlive),
             CloseStage::Closing(deadline) => {
                 (self.outstanding() == 0 && now < deadline).then_some(SessionRequest::Close)
             }
@@ -104,55 +104,55 @@ impl Client {
     pub(super) fn send_ready(&mut self, turn: &mut Turn) {
         let Some(connection) = self.links.current_connection() else { return };
         let endpoint = self.links.current();
-        let open = Attempt { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
-        let open = open.extended(turn.now, self.links.timeout(endpoint));
-        let trusted = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
-        let mut last = Tag(0);
-        while let Some(tag) = self.operations.ready_after(last) {
-            last = tag;
+        let attempt = Attempt { endpoint, connection, since: turn.now, until: turn.now, inquiry: Inquiry::Sent };
+        let attempt = attempt.extended(turn.now, self.links.timeout(endpoint));
+        let is_session_usable = self.session.as_ref().is_some_and(|session| !session.may_have_expired(turn.now));
+        let mut last_visited = Tag(0);
+        while let Some(tag) = self.operations.ready_after(last_visited) {
+            last_visited = tag;
             // A write without a lost attempt is not sent in a session that may have expired, because its outcome
             // could become unknown.
             let operation = self.operations.get_mut(tag);
-            if trusted || !operation.is_write() || operation.has_lost_attempt() {
-                self.send(turn, tag, open);
+            if is_session_usable || !operation.is_write() || operation.has_lost_attempt() {
+                self.send(turn, tag, attempt);
             }
         }
         let reserved = if self.keeps_leases { URGENT_RESERVE } else { 0 };
         let ordinary_max = self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved);
         while let Some(tag) = self.operations.first_queued()
             && let Some(session) = &mut self.session
-            && trusted
+            && is_session_usable
             && session.has_room(if self.operations.get_mut(tag).is_urgent() { IN_FLIGHT_LIMIT } else { ordinary_max })
         {
-            let given = session.assign(tag);
+            let assigned = session.assign(tag);
             if let OperationKind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {
-                *sequence = Some(given);
+                *sequence = Some(assigned);
             }
-            self.send(turn, tag, open);
+            self.send(turn, tag, attempt);
         }
     }
 
     pub(super) fn has_suggested_on(&self, connection: Tag) -> bool {
-        self.suggested.is_some_and(|(_, on)| on == connection)
+        self.suggested.is_some_and(|(_, suggested_on)| suggested_on == connection)
     }
 
     /// Suggests an election to the next node, if this operation has failed often enough.
-    fn suggest_if_due(&mut self, turn: &mut Turn, tag: Tag, to: &Attempt) {
+    fn suggest_if_due(&mut self, turn: &mut Turn, tag: Tag, attempt: &Attempt) {
         let operation = self.operations.get(tag).expect("only an outstanding operation is sent");
-        let failed = match operation.kind {
+        let failures = match operation.kind {
             OperationKind::SessionRequest(_) => operation.attempts.saturating_add(self.lost_session_requests),
             OperationKind::Read { .. } | OperationKind::Write { .. } => operation.attempts,
         };
-        let often = self.options.suggest_election_after > 0
-            && failed > 0
+        let is_due = self.options.suggest_election_after > 0
+            && failures > 0
             && !operation.is_pushed_back()
-            && failed.is_multiple_of(self.options.suggest_election_after);
-        let is_recent = self.suggested.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
-        if often && !is_recent {
-            self.suggested = Some((turn.now, to.connection));
-            turn.note(ClientNote::Suggested { endpoint: to.endpoint });
-            let request = ClientRequest::new(to.connection.0, Body::Suggest);
-            turn.out.push(ClientOutput::Send { endpoint: to.endpoint, request });
+            && failures.is_multiple_of(self.options.suggest_election_after);
+        let suggested_recently = self.suggested.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
+        if is_due && !suggested_recently {
+            self.suggested = Some((turn.now, attempt.connection));
+            turn.note(ClientNote::Suggested { endpoint: attempt.endpoint });
+            let request = ClientRequest::new(attempt.connection.0, Body::Suggest);
+            turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
         }
     }
 
@@ -160,7 +160,7 @@ impl Client {
         self.suggest_if_due(turn, tag, &open);
         let session = self.session.as_ref();
         self.operations.change(tag, |operation| {
-            let request = request(turn.now, tag, operation, session);
+            let request = build_request(turn.now, tag, operation, session);
             operation.begin_attempt(open);
             if let (OperationKind::Read { operation: id, .. } | OperationKind::Write { operation: id, .. }, 2..) =
                 (&operation.kind, operation.attempts)
@@ -172,7 +172,7 @@ impl Client {
         self.links.record_request(open.endpoint, turn.now);
     }
 
-    /// Asks the node whether it still works on an attempt, instead of sending the request again.
+    /// Asks the node whether it is still working on an attempt, instead of sending the request again.
     pub(super) fn inquire(&mut self, turn: &mut Turn, tag: Tag, open: Attempt) {
         let request = match (&self.operations.get_mut(tag).kind, &self.session) {
             (OperationKind::Write { sequence: Some(sequence), .. }, Some(session)) => {
@@ -199,25 +199,25 @@ impl Client {
     }
 }
 
-fn request(now: Time, tag: Tag, operation: &Operation, session: Option<&Session>) -> ClientRequest {
+fn build_request(now: Time, tag: Tag, operation: &Operation, session: Option<&Session>) -> ClientRequest {
     let tag = tag.0;
-    let open = || session.expect("writes and these session requests are sent in an open session");
+    let open_session = || session.expect("writes and these session requests are sent in an open session");
     match &operation.kind {
         OperationKind::Read { caller, payload, mode, .. } => {
             ClientRequest { tag, caller: caller.clone(), body: Body::Read { mode: *mode, payload: payload.clone() } }
         }
         OperationKind::Write { caller, payload, sequence, .. } => {
             let sequence = sequence.expect("a write is sent under a sequence");
-            let (session, acked, payload) = (open().id(), open().acked(), payload.clone());
+            let (session, acked, payload) = (open_session().id(), open_session().acked(), payload.clone());
             let body = Body::Write { session, sequence, acked, timeout: operation.deadline().since(now), payload };
             ClientRequest { tag: 0, caller: caller.clone(), body }
         }
         OperationKind::SessionRequest(SessionRequest::Register) => ClientRequest::new(tag, Body::Register),
         OperationKind::SessionRequest(SessionRequest::KeepAlive) => {
-            ClientRequest::new(tag, Body::KeepAlive { session: open().id() })
+            ClientRequest::new(tag, Body::KeepAlive { session: open_session().id() })
         }
         OperationKind::SessionRequest(SessionRequest::Close) => {
-            ClientRequest::new(tag, Body::Close { session: open().id() })
+            ClientRequest::new(tag, Body::Close { session: open_session().id() })
         }
     }
 }

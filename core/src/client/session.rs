@@ -11,27 +11,27 @@ use alloc::{collections::VecDeque, vec::Vec};
 /// An open session.
 ///
 /// - Every sequence number at or below `acked` is finished; `acked + 1` is not.
-/// - `in_flight` has one slot for each sequence number assigned above `acked`, with its operation until that is
-///   finished.
+/// - `in_flight` has one slot for each sequence number assigned above `acked`. The slot holds the operation's tag
+///   until the operation is finished.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     id: SessionId,
     ttl: Span,
-    /// The cluster has seen the session at this time or later.
+    /// A lower bound on the time at which the cluster last saw the session.
     last_active: Time,
-    /// Whether a node has refused or queued one of its writes for overload since the session was last idle.
+    /// Whether a node has refused or queued a write because of overload since the session was last idle.
     is_held_back: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
 }
 
 impl Session {
-    /// Creates a session that was requested at `sent` and opened at `now`. It expires after `ttl` without a request.
-    /// Even if the answer took long, the session is used for a while. Otherwise a client with a slow connection could
-    /// never write.
-    pub fn new(id: SessionId, ttl: Span, sent: Time, now: Time) -> Self {
+    /// Creates a session that was requested at `sent_at` and opened at `now`. It expires after `ttl` without a
+    /// request. Even if the answer was slow, the session is used for a while. Otherwise a client with a slow connection
+    /// could never write.
+    pub fn new(id: SessionId, ttl: Span, sent_at: Time, now: Time) -> Self {
         let ttl = ttl.max(SESSION_TTL_MIN);
-        let last_active = sent.max(now - Span(ttl.0 / 2));
+        let last_active = sent_at.max(now - Span(ttl.0 / 2));
         Self { id, ttl, last_active, is_held_back: false, acked: Sequence(0), in_flight: VecDeque::new() }
     }
 
@@ -71,8 +71,8 @@ impl Session {
 
     /// The position in `in_flight` of a sequence number above `acked`.
     fn position(&self, sequence: Sequence) -> Option<usize> {
-        let above = usize::try_from(sequence.0.checked_sub(self.acked.0)?).ok()?;
-        above.checked_sub(1).filter(|position| *position < self.in_flight.len())
+        let distance = usize::try_from(sequence.0.checked_sub(self.acked.0)?).ok()?;
+        distance.checked_sub(1).filter(|position| *position < self.in_flight.len())
     }
 
     pub fn in_flight(&self) -> impl Iterator<Item = Tag> {
@@ -87,10 +87,10 @@ impl Session {
         self.in_flight.is_empty()
     }
 
-    /// Records an answer to a request of this session that was sent at `sent`: the cluster saw the session then or
+    /// Records an answer to a request of this session that was sent at `sent_at`: the cluster saw the session then or
     /// later.
-    pub fn note_activity(&mut self, sent: Time) {
-        self.last_active = self.last_active.max(sent);
+    pub fn note_activity(&mut self, sent_at: Time) {
+        self.last_active = self.last_active.max(sent_at);
         // A delayed write only proves activity at its send time, and the next write may be delayed just as long.
         self.is_held_back &= !self.is_idle();
     }
@@ -145,16 +145,16 @@ mod tests {
     #[test]
     fn acked_is_correct_for_every_order_of_finishing_five_sequences() {
         for order in 0..120u64 {
-            let (mut session, mut rest, mut left) = (session(), order, (1..=5).collect::<Vec<u64>>());
+            let (mut session, mut digits, mut pending) = (session(), order, (1..=5).collect::<Vec<u64>>());
             for tag in 1..=5 {
                 session.assign(Tag(tag));
             }
-            while !left.is_empty() {
-                let choice = rest % left.len() as u64;
-                rest /= left.len() as u64;
-                session.finish(Sequence(left.remove(choice as usize)));
-                let mark = left.iter().min().map_or(5, |first| first - 1);
-                assert_eq!(session.acked(), Sequence(mark), "order {order}, left {left:?}");
+            while !pending.is_empty() {
+                let choice = digits % pending.len() as u64;
+                digits /= pending.len() as u64;
+                session.finish(Sequence(pending.remove(choice as usize)));
+                let mark = pending.iter().min().map_or(5, |first| first - 1);
+                assert_eq!(session.acked(), Sequence(mark), "order {order}, pending {pending:?}");
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use alloc::collections::VecDeque;
 
-/// Values in ascending order, each once.
+/// Distinct values in ascending order.
 ///
 /// Tags ascend, attempts time out in the order in which they were sent, and most are answered in that order. So nearly
 /// every change is at one of the ends and costs almost nothing. Any other change moves at most half of the values.

@@ -1,7 +1,7 @@
 //! The client's watches: each is one unbroken stream of events, whatever happens to connections and members.
 //!
 //! A watch is opened at the current endpoint, and stays there until that connection or member fails. Then it is opened
-//! again at whichever endpoint is then current, from the revision that the last answer named. The application gets
+//! again at whichever endpoint is then current, from the `next` revision of the last answer. The application gets
 //! whole revisions, so no event is missing and none comes twice. Any member serves watches from its own state, so a
 //! watch does not follow the leader.
 //!
@@ -64,6 +64,8 @@ struct OpenWatch {
     watch: Option<WatchId>,
 }
 
+/// All watches of a client.
+///
 /// - `ready` and `waiting` contain exactly the watches in the phases `Ready` and `Waiting`.
 /// - `opened` has each watch in the phase `Open`, and each ended watch until its member confirms the `Unwatch`.
 #[derive(Clone, Debug, Default)]
@@ -214,18 +216,18 @@ impl Client {
 
     /// Asks each member in use for the progress of one watch, in rotation.
     fn ping(&mut self, turn: &mut Turn) {
-        let last = self.watches.pinged;
-        let after = self.watches.opened.range((Bound::Excluded(last), Bound::Unbounded));
-        let mut asked = BTreeMap::new();
-        for (tag, opened) in after.chain(self.watches.opened.range(..=last)) {
-            if opened.watch.is_some() && !asked.contains_key(&opened.endpoint) {
-                asked.insert(opened.endpoint, *tag);
-                if asked.len() == 1 {
+        let last_pinged = self.watches.pinged;
+        let later_watches = self.watches.opened.range((Bound::Excluded(last_pinged), Bound::Unbounded));
+        let mut targets = BTreeMap::new();
+        for (tag, opened) in later_watches.chain(self.watches.opened.range(..=last_pinged)) {
+            if opened.watch.is_some() && !targets.contains_key(&opened.endpoint) {
+                targets.insert(opened.endpoint, *tag);
+                if targets.len() == 1 {
                     self.watches.pinged = *tag;
                 }
             }
         }
-        for (endpoint, tag) in asked {
+        for (endpoint, tag) in targets {
             let request = ClientRequest::new(tag.0, Body::WatchCredit { credit: 0 });
             turn.out.push(ClientOutput::Send { endpoint, request });
             self.links.record_request(endpoint, turn.now);
@@ -293,12 +295,12 @@ impl Client {
     /// Whether this response confirms an `Unwatch`.
     pub(super) fn confirm_unwatch(&mut self, source: Source, tag: Tag) -> bool {
         let opened = self.watches.opened.get(&tag);
-        let matches =
+        let is_confirmed =
             opened.is_some_and(|opened| (opened.endpoint, opened.connection) == source && opened.watch.is_none());
-        if matches {
+        if is_confirmed {
             self.watches.opened.remove(&tag);
         }
-        matches
+        is_confirmed
     }
 
     /// Handles the refusal of a watch. Returns false if the tag belongs to no watch.
@@ -317,8 +319,8 @@ impl Client {
             _ => {
                 let watch = self.watches.watches.get_mut(&id).expect("an open watch has an entry");
                 watch.refused = watch.refused.saturating_add(1);
-                let refused = watch.refused;
-                let wait = self.backoff(refused);
+                let refusals = watch.refused;
+                let wait = self.backoff(refusals);
                 self.watches.set_phase(id, WatchPhase::Waiting(turn.now + wait));
                 let leader = if let Refusal::NotLeader { leader } = refusal { *leader } else { None };
                 self.leave(turn, endpoint, leader);

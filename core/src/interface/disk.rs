@@ -39,8 +39,8 @@ pub enum DiskAction {
         head: Bytes,
     },
     /// Rename an obsolete file, write `head` at its start, and sync it *and its directory*. The rest of the file keeps
-    /// its content. If part of it is unreadable, a new file of the same length, zero after `head`, replaces it. A crash
-    /// may leave either name, both or none.
+    /// its content. If part of it is unreadable, a new file of the same length, zero after `head`, replaces it. After a
+    /// crash, the old name, the new name, both or neither may exist.
     Reuse {
         /// The new name.
         file: FileId,
@@ -56,9 +56,9 @@ pub enum DiskAction {
         /// Offsets and bytes.
         writes: Vec<(u64, Bytes)>,
     },
-    /// Delete a file, which may not exist, and sync its directory.
+    /// Delete a file if it exists, and sync its directory.
     Remove { file: FileId },
-    /// Read part of a file, for [`DiskResult::Read`]. An error concerns only this range and does not stop the node.
+    /// Read part of a file, for [`DiskResult::Read`]. An error affects only this range and does not stop the node.
     Read {
         file: FileId,
         offset: u64,
@@ -117,7 +117,7 @@ pub trait ReadDisk {
     /// All files in the data directory that have a [`FileId`], in ascending order, with their lengths in bytes.
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError>;
 
-    /// Reads up to `length` bytes at `offset`; fewer only at the end of the file. An error concerns only this range:
+    /// Reads up to `length` bytes at `offset`; fewer only at the end of the file. An error affects only this range:
     /// the caller may try smaller ones.
     fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError>;
 }

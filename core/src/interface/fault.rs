@@ -20,7 +20,7 @@ pub enum Fault {
     /// The state of this node differs from that of a majority, or so many members differ that no majority can agree
     /// with this node any more.
     State {
-        /// The index after which the states differ.
+        /// The states differ after applying this index.
         index: Index,
     },
     /// A configuration change has removed this disk, and the voters of this epoch no longer need it.
@@ -36,7 +36,7 @@ impl fmt::Display for Fault {
                  others go on without it. Check the disk, then start this member again"
             ),
             Fault::Refused { by, why } => {
-                write!(f, "{by} refuses this member: {why}. {}", next_step(*why))
+                write!(f, "{by} refuses this member: {why}. {}", advice_for(*why))
             }
             Fault::Divergence { index } => write!(
                 f,
@@ -59,7 +59,7 @@ impl fmt::Display for Fault {
 }
 
 /// Advice to the operator of a member that was refused.
-fn next_step(why: LinkRefusal) -> &'static str {
+fn advice_for(why: LinkRefusal) -> &'static str {
     match why {
         LinkRefusal::Version => "Install the same version of Ios for all members",
         LinkRefusal::Genesis | LinkRefusal::Stranger | LinkRefusal::Cluster => {

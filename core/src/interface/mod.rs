@@ -33,7 +33,7 @@ pub enum Input {
     Link { peer: NodeId, up: bool },
     /// A client sent a request.
     Client { connection: ConnectionId, request: ClientRequest },
-    /// Backpressure: a client's send buffer is full, so its reads must wait, or the buffer has drained. This input is
+    /// Backpressure: a client's send buffer is full (its reads must wait) or has drained again. This input is
     /// needed because a short query may have a long result. A driver that never sends this input must queue every
     /// answer itself.
     Flow {
@@ -43,15 +43,15 @@ pub enum Input {
     },
     /// A client's connection was closed.
     Gone { connection: ConnectionId },
-    /// A disk operation ended.
+    /// A disk operation completed.
     Disk { op: OpId, result: DiskResult },
-    /// The time named by [`crate::Node::deadline`] has come.
+    /// The time returned by [`crate::Node::deadline`] has come.
     Wake,
     /// Shut down: complete what is in progress, then return [`Output::Stopped`].
     Shutdown,
-    /// The disk refuses all writes, or accepts them again. Pending operations are answered once it accepts writes, or
-    /// never. A driver reports this as soon as it notices a problem, such as a deleted data directory, because a node
-    /// that writes nothing at the moment would not notice.
+    /// The disk refuses all writes, or accepts them again. Pending operations complete only once it accepts writes,
+    /// which may never happen. A driver reports this as soon as it notices a problem, such as a deleted data directory,
+    /// because a node that is not currently writing would not notice.
     DiskBlocked {
         /// Whether the disk refuses writes.
         blocked: bool,

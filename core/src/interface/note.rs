@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub enum Note {
     /// The node has read its disk.
     Opened {
-        /// The incarnation that starts.
+        /// The new incarnation.
         incarnation: Incarnation,
         /// The highest promise on the disk.
         promised: View,
@@ -30,7 +30,7 @@ pub enum Note {
         /// The first index that the epoch decides.
         first: Index,
     },
-    /// The cluster is bootstrapped: the disks of all first members are known.
+    /// The cluster is bootstrapped: the disks of all initial members are known.
     Bootstrapped { cluster: ClusterId },
     /// A peer's `Hello` was accepted.
     Verified { peer: NodeId, incarnation: Incarnation },
@@ -120,19 +120,19 @@ pub enum Note {
         /// Number of commands.
         commands: u32,
     },
-    /// The leader reported the index of commands that this node forwarded.
+    /// The leader reported the index assigned to commands that this node forwarded.
     ForwardPlaced { index: Index },
-    /// In thrifty mode, a proposal goes to every member, because the quorum asked first was too slow.
+    /// In thrifty mode, a proposal is sent to every member, because the quorum that was asked first was too slow.
     Widened { index: Index },
     /// A delegate was too slow, and the leader gave its proposal to another one.
     Reassigned {
         index: Index,
         /// The slow delegate.
         from: NodeId,
-        /// The new delegate, or finally the leader itself.
+        /// The new delegate or, as a last resort, the leader itself.
         to: NodeId,
     },
-    /// A phase 1 quorum has answered a quorum read. It is evaluated once `high` is executed here.
+    /// A phase 1 quorum has answered a quorum read. The read is evaluated once `high` is executed here.
     QuorumReadConfirmed {
         /// The highest index in any answer.
         high: Index,
@@ -141,52 +141,52 @@ pub enum Note {
     },
     /// A snapshot of the state has been started.
     SnapshotBegun {
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
     },
     /// The snapshot is durable, and the log up to its index can be dropped.
     SnapshotTaken {
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
-        /// Hash of the state in it.
+        /// Hash of the snapshot's state.
         state_hash: u64,
     },
     /// A durable snapshot has become unreadable.
     SnapshotLost {
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
     },
-    /// The node has opened with the state of its snapshot.
+    /// The node has restored its state from its snapshot at startup.
     Restored {
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
-        /// Hash of the state in it.
+        /// Hash of the snapshot's state.
         state_hash: u64,
     },
     /// The transfer of a peer's snapshot starts or resumes.
     Receiving {
         from: NodeId,
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
         /// The first block requested.
         number: u64,
     },
     /// A peer's snapshot has replaced the state.
     Installed {
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
-        /// Hash of the state in it.
+        /// Hash of the snapshot's state.
         state_hash: u64,
     },
     /// The transfer of a snapshot was aborted: it is damaged or no longer needed.
     TransferGivenUp {
-        /// The last index in it.
+        /// The last index that the snapshot covers.
         index: Index,
     },
     /// A follower's state differs from this leader's.
     StateDiffers {
         from: NodeId,
-        /// The index after which the states were compared.
+        /// The states were compared after applying this index.
         index: Index,
     },
     /// A leader answers a read without a heartbeat round, because it holds a lease.
@@ -251,12 +251,12 @@ pub enum Ignored {
     OldView,
     /// An acceptance of something that was never proposed here.
     NotProposed,
-    /// A leader's message names a view that the sender cannot lead.
+    /// A leader's message carries a view that the sender cannot lead.
     Impostor,
     /// An index of zero, an inverted range, or an index beyond any window.
     OutOfRange,
     Duplicate,
-    /// A refusal that names another incarnation of this node.
+    /// A refusal meant for another incarnation of this node.
     OtherIncarnation,
     /// The completion of an unknown disk operation.
     UnknownOp,
@@ -269,17 +269,17 @@ pub enum Ignored {
 /// The reason why a leader or candidate gave up its view.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum StepDown {
-    /// A leader's message of a higher view arrived.
+    /// A message arrived from the leader of a higher view.
     HigherView,
-    /// No phase 2 quorum answered for an election timeout.
+    /// No phase 2 quorum answered within an election timeout.
     NoQuorum,
-    /// The disk did not answer for an election timeout.
+    /// The disk did not answer within an election timeout.
     DiskStalled,
     /// A peer promised a higher view, which ended the candidacy.
     HigherPromise,
     /// The leader continues in a higher view of its own.
     Renewed,
-    /// No phase 1 quorum answered for an election timeout.
+    /// No phase 1 quorum answered within an election timeout.
     TimedOut,
     /// A committed batch that this leader did not propose shows that another leader is active.
     Overtaken,
@@ -296,9 +296,9 @@ pub enum Learned {
     Counted,
     /// It received a `Chosen` message whose view is not above the view of its own acceptance.
     Chosen,
-    /// The commit index of the view in which it accepted the batch has reached the batch's index.
+    /// It accepted the batch in some view, and that view's commit index has reached the batch's index.
     CommitIndex,
-    /// It fetched the entry, as committed, from a peer.
+    /// It fetched the committed entry from a peer.
     Fetched,
     /// A promise reported the entry as committed.
     Recovered,

@@ -4,8 +4,7 @@
 //! magic 4   crc 4   version 4   length 4   postcard encoding   zeros
 //!                   <--------- crc covers these ------------->
 //! ```
-//! The frame is the same in every version of the format, so a block of another version is distinguished from a damaged
-//! one.
+//! The header is the same in every version of the format, so a block of another version can be told from a damaged one.
 
 use super::FORMAT_VERSION;
 use alloc::{vec, vec::Vec};
@@ -40,13 +39,13 @@ pub(super) fn encode<T: Serialize>(magic: [u8; 4], value: &T) -> Vec<u8> {
 
 /// Decodes a block. The input may be arbitrary bytes.
 pub(super) fn decode<T: DeserializeOwned>(magic: [u8; 4], block: &[u8]) -> Block<T> {
-    let word = |at: usize| block.get(at..at + 4).map_or(0, |four| u32::from_le_bytes(four.try_into().expect("four")));
-    let end = FRAME.saturating_add(word(12) as usize);
-    if block.len() != BLOCK || block[..4] != magic || end > BLOCK || crc32fast::hash(&block[8..end]) != word(4) {
+    let u32_at = |at: usize| block.get(at..at + 4).map_or(0, |four| u32::from_le_bytes(four.try_into().expect("four")));
+    let end = FRAME.saturating_add(u32_at(12) as usize);
+    if block.len() != BLOCK || block[..4] != magic || end > BLOCK || crc32fast::hash(&block[8..end]) != u32_at(4) {
         return Block::Bad;
     }
-    if word(8) != FORMAT_VERSION {
-        return Block::OtherVersion(word(8));
+    if u32_at(8) != FORMAT_VERSION {
+        return Block::OtherVersion(u32_at(8));
     }
     match postcard::take_from_bytes(&block[FRAME..end]) {
         Ok((value, [])) => Block::Good(value),

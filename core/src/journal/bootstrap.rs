@@ -1,6 +1,6 @@
 //! Formats the disk of an initial member whose cluster begins with the state of a backup.
 //!
-//! Each member of such a cluster starts with the same snapshot. If one of them had another backup, or none, their logs
+//! Each member of such a cluster starts with the same snapshot. If one had a different backup, or none, their logs
 //! would begin at different indexes, and the members would agree on nothing. To prevent that, a hash of the backup (the
 //! *origin*) forms the upper half of the disk's nonce, and is included in the genesis hash. Members with different
 //! genesis hashes refuse each other's links, and without links they cannot bootstrap a cluster.
@@ -13,14 +13,14 @@ use crate::{
     service::hash_words,
 };
 
-/// The genesis hash of a disk with this nonce, if it was restored from a backup.
-fn genesis_hash(configuration: u64, nonce: DiskNonce) -> u64 {
-    hash_words([configuration, (nonce.0 >> 64) as u64])
+/// The genesis hash of a disk that has this nonce and was restored from a backup.
+fn genesis_hash(configuration_hash: u64, nonce: DiskNonce) -> u64 {
+    hash_words([configuration_hash, (nonce.0 >> 64) as u64])
 }
 
 /// Whether `genesis` is the hash of a restored disk with this nonce.
-pub(super) fn is_restored(genesis: u64, configuration: u64, nonce: DiskNonce) -> bool {
-    genesis == genesis_hash(configuration, nonce)
+pub(super) fn is_restored(genesis: u64, configuration_hash: u64, nonce: DiskNonce) -> bool {
+    genesis == genesis_hash(configuration_hash, nonce)
 }
 
 /// The nonce of a disk that joins a restored cluster. `initial` is the nonce of one of that cluster's

@@ -1,4 +1,4 @@
-//! The reasons why a data directory does not open.
+//! The reasons why a data directory cannot be opened.
 
 use crate::{
     ids::NodeId,
@@ -6,7 +6,7 @@ use crate::{
 };
 use core::fmt;
 
-/// The reason why a data directory does not open. Its text tells the operator what to do.
+/// The reason why a data directory cannot be opened. Its text tells the operator what to do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JournalError {
     /// The directory is empty.
@@ -28,11 +28,11 @@ pub enum JournalError {
         /// The node that tried to open it.
         wanted: NodeId,
     },
-    /// The directory was formatted for another cluster-wide configuration.
+    /// The directory was formatted for a different cluster-wide configuration.
     ForeignGenesis {
         /// Hash of the configuration it was formatted for.
         found: u64,
-        /// Hash of the configuration given now.
+        /// Hash of the configuration supplied for this start.
         wanted: u64,
     },
     /// The cluster has refused this disk, because it knows a later incarnation of it.

@@ -1,4 +1,4 @@
-//! Derives the facts that a disk write makes durable from the written bytes alone. The simulator uses this to check the
+//! Derives, from the written bytes alone, which facts a disk write makes durable. The simulator uses this to check the
 //! journal independently, and `ios inspect` to show a log.
 
 use super::{
@@ -33,7 +33,7 @@ pub enum Fact {
     },
     /// A lost record that cannot be identified.
     Loss,
-    /// All records that earlier incarnations had lost are repaired.
+    /// All records lost by earlier incarnations are repaired.
     Whole,
     /// The id slot of a record. Fields that the record's kind does not use are zero.
     Slot {
@@ -80,8 +80,8 @@ pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
         FileId::Snapshot(_) => Vec::new(),
         FileId::Segment(_) => {
             let mut extents = Vec::new();
-            runs(writes, &mut |offset, run| {
-                records(offset, run, 0, &mut extents);
+            for_each_run(writes, &mut |offset, run| {
+                parse_records(offset, run, 0, &mut extents);
             });
             extents
         }
@@ -94,21 +94,21 @@ pub fn contents(bytes: &Bytes) -> Vec<Extent> {
     let mut extents = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
-        let before = extents.len();
-        let read = records(at as u64, &bytes[at..], segment, &mut extents);
+        let count_before = extents.len();
+        let consumed = parse_records(at as u64, &bytes[at..], segment, &mut extents);
         // Records and slots start at multiples of eight bytes.
-        at += if read == 0 { 8 } else { read };
-        debug_assert!(read > 0 || extents.len() == before, "a recognized extent has a length");
+        at += if consumed == 0 { 8 } else { consumed };
+        debug_assert!(consumed > 0 || extents.len() == count_before, "a recognized extent has a length");
     }
     extents
 }
 
 /// Passes contiguous writes to `visit` as one piece, in ascending order.
-fn runs(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
+fn for_each_run(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
     if !writes.is_sorted_by_key(|(offset, _)| *offset) {
         let mut sorted = writes.to_vec();
         sorted.sort_by_key(|(offset, _)| *offset);
-        return runs(&sorted, visit);
+        return for_each_run(&sorted, visit);
     }
     for run in writes.chunk_by(|(start, bytes), (next, _)| *start + bytes.len() as u64 == *next) {
         match run {
@@ -120,15 +120,15 @@ fn runs(writes: &[(u64, Bytes)], visit: &mut dyn FnMut(u64, &[u8])) {
 
 /// Parses consecutive slots and records at the start of `run`, and returns their length in bytes. Slots and records of
 /// segments older than `segment` are skipped.
-fn records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>) -> usize {
+fn parse_records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>) -> usize {
     let mut at = 0;
     while let Some(rest) = run.get(at..) {
         let (length, fact) = if let Some(header) = Header::decode(RECORD_MAGIC, rest) {
             let payload = at + HEADER..at + HEADER + header.length as usize;
-            let whole = payload.end <= run.len() && header.fits(&run[payload]);
+            let is_intact = payload.end <= run.len() && header.fits(&run[payload]);
             (
                 footprint(u64::from(header.length)) as usize,
-                (whole && header.segment >= segment).then(|| record(&header)),
+                (is_intact && header.segment >= segment).then(|| fact_of(&header)),
             )
         } else if let Some(header) = Header::decode(SLOT_MAGIC, rest) {
             let Header { ordinal, view, index, digest, .. } = header;
@@ -142,7 +142,7 @@ fn records(start: u64, run: &[u8], segment: u64, extents: &mut Vec<Extent>) -> u
     at.min(run.len())
 }
 
-fn record(header: &Header) -> Fact {
+fn fact_of(header: &Header) -> Fact {
     let Header { view, index, digest, committed, .. } = *header;
     match header.kind {
         Kind::Accepted => Fact::Accepted { view, index, digest },
@@ -154,7 +154,7 @@ fn record(header: &Header) -> Fact {
     }
 }
 
-/// Follows the operations of one disk as they become durable. Facts in a segment that the identity file does not name
+/// Tracks the operations of one disk as they become durable. Facts in a segment that the identity file does not name
 /// yet are held back, because a crash would undo them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DurabilityTracker {

@@ -1,4 +1,4 @@
-//! Replays the log: it turns records in writing order into the state of each index.
+//! Replays the log: folds the records, in the order they were written, into the state of each index.
 //!
 //! * A newer acceptance replaces an older one; views never decrease at one index. A committed batch overrides every
 //!   acceptance and is never replaced.
@@ -11,8 +11,8 @@
 //!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
 //!   could have written was committed, and covered by a commit index record. `Whole` does not apply to records of its
 //!   own incarnation. Nor does it apply to older records that are corrupted later, although these look like repaired
-//!   losses. Such corruption shows as an index, at or below the commit index, without a committed batch. Then no loss
-//!   counts as repaired.
+//!   losses. Such corruption is detected when an index at or below the commit index has no committed batch. In that
+//!   case, no loss counts as repaired.
 
 use super::{
     Recovered, RecoveredEntry,
@@ -66,10 +66,10 @@ impl Fold {
     /// Replays the next record.
     pub(super) fn take(&mut self, at: Position, item: StoredRecord) {
         match item {
-            StoredRecord::Record(Record::Accepted { view, index, batch }) => self.accepted(at, view, index, batch),
-            StoredRecord::Record(Record::Committed { index, batch }) => self.committed(at, index, batch),
-            StoredRecord::Unknown { index, unknown } => self.unknown(at, index, unknown),
-            StoredRecord::Record(Record::CommitIndex { index }) => self.commit_index(index),
+            StoredRecord::Record(Record::Accepted { view, index, batch }) => self.on_accepted(at, view, index, batch),
+            StoredRecord::Record(Record::Committed { index, batch }) => self.on_committed(at, index, batch),
+            StoredRecord::Unknown { index, unknown } => self.on_unknown(at, index, unknown),
+            StoredRecord::Record(Record::CommitIndex { index }) => self.on_commit_index(index),
             StoredRecord::Loss => {
                 self.undecided.clear();
                 self.losses.push(at);
@@ -83,7 +83,7 @@ impl Fold {
         }
     }
 
-    fn accepted(&mut self, at: Position, view: View, index: Index, batch: Batch) {
+    fn on_accepted(&mut self, at: Position, view: View, index: Index, batch: Batch) {
         let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
         entry.at = at;
         if entry.committed {
@@ -106,21 +106,21 @@ impl Fold {
         self.update_undecided(index);
     }
 
-    fn committed(&mut self, at: Position, index: Index, batch: Batch) {
+    fn on_committed(&mut self, at: Position, index: Index, batch: Batch) {
         let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
         entry.at = at;
         match entry.committed_digest() {
-            Some(digest) if digest != batch.digest() => self.diverged(index),
+            Some(digest) if digest != batch.digest() => self.record_divergence(index),
             _ => entry.commit(batch),
         }
         self.update_undecided(index);
     }
 
-    fn unknown(&mut self, at: Position, index: Index, unknown: Unknown) {
+    fn on_unknown(&mut self, at: Position, index: Index, unknown: Unknown) {
         let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(at));
         entry.at = at;
         match entry.committed_digest() {
-            Some(digest) if unknown.committed && digest != unknown.digest => self.diverged(index),
+            Some(digest) if unknown.committed && digest != unknown.digest => self.record_divergence(index),
             Some(_) => {}
             None => match entry.find(unknown.digest) {
                 Some(batch) if unknown.committed => entry.commit(batch),
@@ -138,7 +138,7 @@ impl Fold {
         self.update_undecided(index);
     }
 
-    fn commit_index(&mut self, index: Index) {
+    fn on_commit_index(&mut self, index: Index) {
         self.commit_index = self.commit_index.max(index);
         let above = self.undecided.split_off(&index.next());
         for index in core::mem::replace(&mut self.undecided, above) {
@@ -159,7 +159,7 @@ impl Fold {
         }
     }
 
-    fn diverged(&mut self, index: Index) {
+    fn record_divergence(&mut self, index: Index) {
         self.divergence = self.divergence.or(Some(index));
     }
 
@@ -208,8 +208,8 @@ impl IndexState {
 
     fn accept(&mut self, view: View, batch: Batch) {
         match &mut self.accepted {
-            Some((old, _)) if *old > view => self.earlier.push(batch),
-            Some((old, same)) if *same == batch => *old = view,
+            Some((held_view, _)) if *held_view > view => self.earlier.push(batch),
+            Some((held_view, held_batch)) if *held_batch == batch => *held_view = view,
             accepted => {
                 let replaced = accepted.replace((view, batch));
                 self.earlier.extend(replaced.map(|(_, batch)| batch));
@@ -219,7 +219,7 @@ impl IndexState {
 
     fn commit(&mut self, batch: Batch) {
         let view = match &self.accepted {
-            Some((view, same)) if *same == batch => *view,
+            Some((view, held_batch)) if *held_batch == batch => *view,
             _ => View::ZERO,
         };
         self.accepted = Some((view, batch));

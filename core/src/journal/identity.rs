@@ -1,7 +1,7 @@
 //! The identity file: the id of this disk, its promise, and the segments and the snapshot in use.
 //!
 //! The file has six slots of 4096 bytes. An update writes slots 0 to 2 and syncs, then slots 3 to 5 and syncs; only
-//! then does the node act on it. At any moment of a crash, the three slots that were not being written are equal, so
+//! then does the node act on it. Whenever a crash occurs, the three slots that were not being written are equal, so
 //! two equal slots remain even if one of them is corrupt. After a complete update, the file survives the corruption of
 //! any four slots (H11). Opening picks the highest counter on which two equal slots agree. The next update uses a
 //! counter above every counter *seen*, so that a single leftover slot of an interrupted update can never match a slot
@@ -9,7 +9,7 @@
 //!
 //! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
 //! the page cache only. The next update starts by replacing the first half, and then the power fails: that can restore
-//! the state before both updates. Nothing relies on the lost state. The incarnation that wrote that state acts on it
+//! the state before both updates. Nothing relies on the lost state: the incarnation that wrote it acts on it
 //! only once both halves are durable. The incarnation that read it when opening acts only once its own first update is
 //! durable.
 
@@ -30,7 +30,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(super) const MAGIC: [u8; 4] = *b"ioNd";
-/// Number of slots that one write of an update covers.
+/// Number of slots written by each of the two writes of an update.
 const HALF: usize = 3;
 const SLOTS: usize = 2 * HALF;
 /// Size of the file in bytes.
@@ -65,7 +65,7 @@ impl Stored {
 }
 
 /// The operation that creates the identity file of a new directory. For a cluster restored from a backup, `snapshot`
-/// holds that state and must be durable.
+/// holds the backup's state and must be durable.
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
     let slot = block::encode(
         MAGIC,
@@ -219,7 +219,7 @@ struct Update {
 }
 
 impl IdentityFile {
-    /// Counts a change just made, and returns its number for [`IdentityFile::is_durable`].
+    /// Registers a change that was just made, and returns its number for [`IdentityFile::is_durable`].
     pub(super) fn changed(&mut self) -> u64 {
         self.wanted += 1;
         self.wanted

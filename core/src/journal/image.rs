@@ -26,7 +26,7 @@ struct Piece {
     bad: Vec<(u64, u64)>,
 }
 
-/// The first position of `magic` that is a multiple of eight. Zeros are skipped quickly, because a new file has mostly
+/// The first position of `magic` that is a multiple of eight. Zeros are skipped quickly, because a new file is mostly
 /// zeros.
 fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
     const BLANK: [u8; 256] = [0; 256];
@@ -44,7 +44,7 @@ impl<'a> Image<'a> {
         self.length
     }
 
-    /// Replaces the content of `into` by `length` bytes from `offset` on. Returns false if any of them is unreadable.
+    /// Reads `length` bytes at `offset`, replacing the content of `into`. Returns false if any of them is unreadable.
     pub(super) fn read(&mut self, offset: u64, length: u64, into: &mut Vec<u8>) -> bool {
         into.clear();
         let Some(end) = offset.checked_add(length).filter(|end| *end <= self.length) else { return false };
@@ -98,8 +98,8 @@ impl<'a> Image<'a> {
             return Piece { start, bytes, bad: Vec::new() };
         }
         let mut piece = Piece { start, bytes: vec![0; length as usize], bad: Vec::new() };
-        let mut left = vec![(start, start + length)];
-        while let Some((from, to)) = left.pop() {
+        let mut pending = vec![(start, start + length)];
+        while let Some((from, to)) = pending.pop() {
             match self.disk.read(self.file, from, (to - from) as usize) {
                 Ok(bytes) if bytes.len() as u64 == to - from => {
                     piece.bytes[(from - start) as usize..(to - start) as usize].copy_from_slice(&bytes);
@@ -107,7 +107,7 @@ impl<'a> Image<'a> {
                 _ if to - from <= SECTOR => piece.bad.push((from, to)),
                 _ => {
                     let middle = from + ((to - from) / 2).next_multiple_of(SECTOR);
-                    left.extend([(from, middle), (middle, to)]);
+                    pending.extend([(from, middle), (middle, to)]);
                 }
             }
         }

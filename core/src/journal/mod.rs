@@ -4,12 +4,12 @@
 //! [`Journal::covers`] says that the ticket is durable. The journal returns [`DiskAction`]s; the driver performs them.
 //!
 //! # Files
-//! `identity` holds the id of this disk, its promise, and the number of the newest segment (see [`identity`]). A
+//! The file `identity` holds this disk's id, its promise, and the number of the newest segment (see [`identity`]). A
 //! segment file is created by one operation:
 //!
 //! ```text
 //! segment N     header, header | slot 0 | slot 1 | slot 2 | ...   | record 0 | record 1     | record 2 | ...
-//!                                \__ id table: one slot a record    \__ data area: headers and payloads
+//!                                \__ id table: one slot per record  \__ data area: headers and payloads
 //! ```
 //! A *round* is one group commit: one write and one sync for all records that arrived during the previous round. Each
 //! record also has an *id slot*, a second copy of its header in a distant part of the file. Writing at two offsets
@@ -28,15 +28,15 @@
 //! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. So once the
 //! identity durably records that a snapshot has made a segment obsolete, the segment's file is reused for the next
 //! segment. The file gets a new name and header, and keeps its old content. That content cannot be mistaken for new
-//! records. Each slot and each record names its segment, segment numbers are never reused, and a record with an older
-//! number reads as never written. If a crash comes between renaming and writing the header, recovery ignores the file:
+//! records. Each slot and record stores its segment number, numbers are never reused, and a record with an older
+//! number counts as never written. After a crash between the rename and the header write, recovery ignores the file:
 //! it is either obsolete, or not yet named by the identity.
 //!
 //! # Torn or corrupt
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
 //! node died, and was never acknowledged. A corrupt record was durable, and may have been acknowledged. Dropping a
 //! corrupt record breaks a promise; keeping a torn one as "something unknown was here" can block the cluster.
-//! [`recovery`] decides with one table. Its inputs are the record, its slot, and any evidence of a write that happens
+//! [`recovery`] uses a decision table. Its inputs are the record, its slot, and any evidence of a write that happens
 //! only after the record is durable. A corrupt record is reported as *unknown* if its header or slot still has index,
 //! view and digest. Otherwise it is reported as a *loss*, which makes every index without a newer record uncertain
 //! ([`fold`]).
@@ -48,7 +48,7 @@
 //!    unknown records and losses are copied as such;
 //! 3. the identity is updated with the new incarnation and the new segment.
 //!
-//! The fresh segment's header states the position in the old segment from which it takes over (the *cut*). Until the
+//! The fresh segment's header stores the *cut*: the position from which it supersedes the old segment. Until the
 //! identity is durable, the fresh segment is a leftover that the next opening replaces.
 //!
 //! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
@@ -73,7 +73,7 @@
 //! - An old copy of the whole directory.
 //! - Slots and data of the newest records disappearing together, so that zeros or an older segment's content remain.
 //! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
-//!   younger than five times the idle time plus three syncs.
+//!   younger than 5 * `seal_idle` plus the time of three syncs.
 //!
 //! # Snapshots
 //! A [`snapshot`] replaces every record up to its index, once the identity names it. The log then starts with the
@@ -82,8 +82,8 @@
 //!
 //! # A full disk
 //! Files in use have their space already: segments are created at full size, and the identity has a fixed size. (On a
-//! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So a full disk
-//! fails only the creation of the *next* segment or of a snapshot, and nothing relies on either yet. The node
+//! copy-on-write file system even an overwrite needs space, and there a full disk may stop the node.) So on a full
+//! disk, only creating the *next* segment or a snapshot fails, and nothing relies on either yet. The node
 //! continues: the snapshot is abandoned, and the creation of the segment is retried every [`DISK_FULL_RETRY_INTERVAL`].
 //! When the current segment is full too, records wait. [`Journal::waiting_since`] then reports when the wait began, and
 //! the replica leaves leadership to other members. One obsolete segment file is always kept, because it can become the
@@ -151,7 +151,7 @@ pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 
 /// Unsynced bytes beyond which [`Journal::is_behind`] applies backpressure.
 const BACKLOG_MAX: usize = 64 << 20;
-/// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB a second.
+/// A disk that takes longer than this for each KiB counts as stalled, not as slow. That is 50 KiB per second.
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
@@ -245,8 +245,8 @@ pub fn format(node: NodeId, nonce: DiskNonce, configuration: &Configuration) -> 
     format_actions(node, nonce, configuration.genesis_hash(), None)
 }
 
-/// Like [`format`], for a disk that joins a running cluster. The disk votes once a configuration change names it.
-/// `random` must be random. Returns `None` if the cluster was bootstrapped with another configuration.
+/// Like [`format`], for a disk that joins a running cluster. It votes once a configuration change includes it.
+/// `random` must be random. Returns `None` if the cluster was bootstrapped with a different configuration.
 pub fn format_to_join(
     node: NodeId,
     random: u128,
@@ -312,7 +312,7 @@ pub struct Journal {
     unsealed: Vec<Header>,
     unsealed_bytes: usize,
     unsealed_since: Time,
-    /// When slots or commit index records began to wait with no round in progress.
+    /// Since when slots or commit index records have been waiting with no round in progress.
     lazy_since: Option<Time>,
     /// The identity change that has to be durable before any further record is written.
     mark: Option<u64>,
@@ -353,7 +353,7 @@ impl Journal {
         let (oldest, newest) = (identity.stored.oldest, identity.stored.newest);
         let tail = recovery::read_log(disk, &files, nonce, (oldest, newest), &mut fold)?;
         let opened = &mut identity.stored.identity;
-        // A record may name a later epoch than the identity, if the node crashed while entering that epoch. Nothing was
+        // A record may carry a later epoch than the identity if the node crashed while entering that epoch. Nothing was
         // promised in that epoch yet.
         if tail.promised.epoch() == opened.promised.epoch() {
             opened.promised = opened.promised.max(tail.promised);
@@ -361,7 +361,7 @@ impl Journal {
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
         let named = identity.stored.snapshot;
         let mut recovered = fold.finish(opened.clone(), named.map_or(Index::ZERO, |seal| seal.index));
-        // A member accepts entries of an epoch only after its identity names that epoch.
+        // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         if views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);
@@ -448,7 +448,7 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory, so that versions below this [level](crate::level) refuse it. Later records are written once
+    /// Marks the directory so that versions below this [level](crate::level) refuse it. Later records wait until
     /// the mark is durable. Called before writing anything that those versions cannot read.
     pub fn mark(&mut self, level: u32) {
         if level > self.identity.stored.level {
@@ -672,7 +672,7 @@ impl Journal {
         TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
     }
 
-    /// Whether too many bytes wait for the disk. This is backpressure: callers must then not append records that they
+    /// Whether too many bytes are waiting for the disk. This is backpressure: callers must not append records that they
     /// can fetch again later.
     pub fn is_behind(&self) -> bool {
         self.backlog() > BACKLOG_MAX
@@ -689,7 +689,7 @@ impl Journal {
         self.options.persistence == Persistence::None
     }
 
-    /// Whether slots or commit index records wait, and no round is in progress that would write them.
+    /// Whether slots or commit index records are waiting, and no round is in progress that would write them.
     fn has_deferred_writes(&self) -> bool {
         let waits = !(self.unsealed.is_empty() && self.staged.is_empty());
         waits && self.stage == WriterStage::Running && self.round.is_none() && !self.awaits_mark()

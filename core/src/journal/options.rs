@@ -12,8 +12,8 @@ pub struct JournalOptions {
     pub segment_records: u32,
     /// When an acceptance may be acknowledged.
     pub seal: Seal,
-    /// How long id slots wait for another group commit before they are written alone. While group commits continue, one
-    /// of them writes the slots after four times this duration.
+    /// How long id slots wait for another group commit before they are written alone. While group commits continue, the
+    /// slots are included in one of them after four times this duration.
     pub seal_idle: Span,
     /// Whether anything is written to disk.
     pub persistence: Persistence,
@@ -24,7 +24,7 @@ pub struct JournalOptions {
 pub enum Persistence {
     /// Everything is durable before a message that depends on it is sent.
     Durable,
-    /// Nothing is written. A node that stops must never return, because it would break its promises. For benchmarks,
+    /// Nothing is written. A node that stops must never rejoin, because it would break its promises. For benchmarks,
     /// and for clusters whose operator has explicitly accepted the loss of all data.
     None,
 }
@@ -32,8 +32,8 @@ pub enum Persistence {
 /// When a record counts as durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
-    /// When its data is synced. Corruption can be located once the record is older than five times the idle time plus
-    /// three syncs.
+    /// When its data is synced. Corruption can be located once the record is older than 5 * `seal_idle` plus the time
+    /// of three syncs.
     Lazy,
     /// When its id slot is synced too. Corruption can be located even in the newest record, at the price of a second
     /// sync.

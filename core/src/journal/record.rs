@@ -6,7 +6,7 @@
 //! ```text
 //!  0 magic       4 crc of what follows   8 payload length   12 ordinal in the segment
 //! 16 disk nonce                         32 segment          40 offset in the segment
-//! 48 first and 52 last ordinal of its round (in a slot: of its seal)
+//! 48 first ordinal of its round         52 last ordinal of its round (in a slot, both refer to its seal)
 //! 56 number of valid records in the previous segment
 //! 60 kind  61 view's node  62 promised view's node  63 known committed
 //! 64 view's round   72 index   80 batch digest   88 promised view's round
@@ -48,13 +48,13 @@ pub enum Record {
         batch: Batch,
     },
     /// Everything up to `index` is committed, with the batches recorded before this record. This record needs no sync
-    /// of its own. After a loss it covers only the indexes recorded since that loss: an entry that was recovered
-    /// without being [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is
+    /// of its own. After a loss it covers only the indexes recorded since that loss: a recovered entry that is
+    /// not [`super::RecoveredEntry::certain`] must be recorded again as [`Record::Committed`] once it is
     /// known to be committed.
     CommitIndex {
         index: Index,
     },
-    /// The repair of the log is finished: everything that *earlier incarnations* had lost is committed, and recorded
+    /// The repair of the log is finished: everything lost by *earlier incarnations* is committed, and recorded
     /// again. A `CommitIndex` record that covers the repaired indexes precedes this record.
     Whole,
 }
@@ -290,7 +290,7 @@ pub(super) enum Slot {
 }
 
 impl Slot {
-    /// The header in it, if readable.
+    /// The slot's header, if readable.
     pub(super) fn header(&self) -> Option<Header> {
         if let Slot::Good(header) = self { Some(*header) } else { None }
     }

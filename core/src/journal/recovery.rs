@@ -3,8 +3,8 @@
 //! A *torn* record was being written when the node died. It was never acknowledged, so it is dropped. A *corrupt*
 //! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently. Recovery tells
 //! them apart by looking for writes that happen only once a round is durable: its id slots, or a record of a later
-//! round. Each header states the range of records in its round, and each slot the range of records in its seal, which
-//! makes the test exact (H8).
+//! round. Each header stores the range of records in its round, and each slot stores the range of records in its seal.
+//! This makes the test exact (H8).
 
 use super::{
     JournalError,
@@ -74,7 +74,7 @@ pub(super) struct Tail {
     pub(super) cut: u32,
     /// Number of records in the segment before the newest, if that is readable.
     pub(super) before: Option<u32>,
-    /// The records kept from `cut` on, in order.
+    /// The surviving records from `cut` onward, in order.
     pub(super) items: Vec<StoredRecord>,
     /// The highest promise in any header or slot.
     pub(super) promised: View,
@@ -118,7 +118,7 @@ pub(super) fn read_log(
 }
 
 /// The segments to read: all that exist from `oldest` to `newest`, the newest even if it is missing, and the first
-/// missing segment of each gap. One loss then stands for the whole gap.
+/// missing segment of each gap. A single loss then represents the whole gap.
 fn segments(files: &[(FileId, u64)], oldest: u64, newest: u64) -> Vec<u64> {
     let mut segments: Vec<u64> = [oldest, newest].into();
     for (file, _) in files {
@@ -268,7 +268,7 @@ impl<'a> SegmentReader<'a> {
             End::Exactly(records) => records.min(self.header.records),
             End::Sealed | End::Open => self.header.records,
         };
-        // A truncated file has no records beyond its end. One loss stands for all of them.
+        // A truncated file has no records beyond its end. A single loss represents all the missing ones.
         let limit = count.min(u32::try_from(self.image.length() / SLOT as u64).unwrap_or(u32::MAX));
         self.read_table(limit);
         let mut next = Some(self.header.data());
@@ -305,7 +305,7 @@ impl<'a> SegmentReader<'a> {
             self.slots.resize(ordinal as usize, Slot::Blank);
             self.slots.push(slot);
             if let Some(header) = slot.header() {
-                // Slots are written after their records, and all earlier seals, are durable.
+                // Slots are written only once their records and all earlier seals are durable.
                 self.durable = self.durable.max(header.round_last.saturating_add(1));
                 self.last_seal = self.last_seal.max(header.round_first);
                 self.note(&header);
@@ -349,7 +349,7 @@ impl<'a> SegmentReader<'a> {
         (self.belongs_to_segment(&header) && header.offset == offset).then_some(header)
     }
 
-    /// Whether this is content of an earlier segment in a reused file: nothing has been written here since.
+    /// Whether the header is left over from an earlier segment in a reused file, and has not been overwritten since.
     fn is_left_over(&self, header: &Header) -> bool {
         header.nonce == self.header.nonce && header.segment < self.header.segment
     }
@@ -391,7 +391,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     fn note(&mut self, header: &Header) {
-        // A round starts when the one before it is durable. In a sealed segment, all rounds are durable.
+        // A round starts only once the previous one is durable. In a sealed segment, all rounds are durable.
         let durable = match self.end {
             End::Sealed => header.round_last.saturating_add(1),
             End::Exactly(_) | End::Open => header.round_first,

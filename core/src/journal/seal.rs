@@ -5,7 +5,7 @@
 //! replaced by a sealed one, which every version of Ios refuses to open:
 //!
 //! ```text
-//! the six slots of the identity, each with another magic number      a block with the time of the last write
+//! the six slots of the identity, each with a different magic number  a block with the time of the last write
 //! ```
 //! One operation replaces the file, so sealing is atomic. A seal is permanent.
 
@@ -33,7 +33,7 @@ pub fn seal(disk: &mut dyn ReadDisk, written: Option<u64>) -> Result<Option<Disk
     if choose(&image)?.stored.identity.incarnation == Incarnation::LAST {
         return Err(JournalError::Retired);
     }
-    mark_slots(&mut image, identity::MAGIC, MAGIC);
+    replace_magic(&mut image, identity::MAGIC, MAGIC);
     image.resize(FILE_BYTES as usize, 0);
     image.extend_from_slice(&block::encode(MAGIC, &written));
     Ok(Some(DiskAction::Create { file: FileId::Identity, size: image.len() as u64, head: image.into() }))
@@ -44,7 +44,7 @@ pub(super) fn is_sealed(image: &[u8]) -> bool {
     image.chunks(BLOCK).any(|slot| slot.starts_with(&MAGIC))
 }
 
-fn mark_slots(image: &mut [u8], old: [u8; 4], new: [u8; 4]) {
+fn replace_magic(image: &mut [u8], old: [u8; 4], new: [u8; 4]) {
     for slot in image.chunks_mut(BLOCK).filter(|slot| slot.starts_with(&old)) {
         slot[..4].copy_from_slice(&new);
     }
@@ -62,9 +62,9 @@ impl<'d> Unsealed<'d> {
     pub fn new(disk: &'d mut dyn ReadDisk) -> Self {
         let (mut identity, mut written) = (identity::read(disk).ok().filter(|image| is_sealed(image)), None);
         if let Some(image) = &mut identity {
-            mark_slots(image, MAGIC, identity::MAGIC);
-            let last = disk.read(FileId::Identity, FILE_BYTES, BLOCK).unwrap_or_default();
-            if let Block::Good(time) = block::decode(MAGIC, &last) {
+            replace_magic(image, MAGIC, identity::MAGIC);
+            let time_block = disk.read(FileId::Identity, FILE_BYTES, BLOCK).unwrap_or_default();
+            if let Block::Good(time) = block::decode(MAGIC, &time_block) {
                 written = time;
             }
         }

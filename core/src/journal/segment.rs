@@ -1,8 +1,8 @@
 //! The layout of a segment file, and its header.
 //!
 //! ```text
-//! header   the same header again   id table: one slot a record   data area: records
-//! 4096     4096                    rounded up to 4096            the rest
+//! header   the same header again   id table: one slot per record   data area: records
+//! 4096     4096                    rounded up to 4096              the rest
 //! ```
 //! The header is written once, when the file is created or reused. It is stored twice, in different disk blocks, so
 //! that one flipped bit does not lose every record of the segment.
@@ -40,7 +40,7 @@ pub(super) fn slot_offset(ordinal: u32) -> u64 {
     TABLE + u64::from(ordinal) * SLOT as u64
 }
 
-/// The segment number in the header of a file's content, or 0 if neither copy is readable.
+/// The segment number in the file's header, or 0 if neither copy of the header is readable.
 pub(super) fn number_of(bytes: &[u8]) -> u64 {
     let copies = bytes.chunks_exact(BLOCK).take(HEADERS).map(SegmentHeader::decode);
     copies

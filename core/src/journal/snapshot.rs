@@ -44,7 +44,7 @@ const FRAME: usize = 16;
 pub const READS_MAX: usize = 16;
 /// A block counts as damaged after this many read errors in a row.
 const READ_ERRORS_MAX: u8 = 3;
-/// Maximum number of obsolete files kept to become the next segments. Snapshots do not end where segments do: for a
+/// Maximum number of obsolete files kept for reuse as segments. Snapshots are not aligned with segments: for a
 /// while no file is freed, then two at once. If only one were kept, every other segment would be a new file.
 const SPARES_MAX: usize = 2;
 
@@ -88,7 +88,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Starts a file for the state after `index`, with the operation that creates it.
+    /// Starts a snapshot of the state after `index`. Returns the draft and the operation that creates its file.
     pub(super) fn begin(
         identity: &Identity,
         index: Index,
@@ -120,7 +120,7 @@ impl Draft {
     }
 }
 
-/// The journal's state about snapshots and obsolete files.
+/// The journal's bookkeeping for snapshots and obsolete files.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Snapshots {
     /// The valid snapshot, unless it is damaged.
@@ -153,7 +153,7 @@ pub(super) struct Snapshots {
     pub(super) loss: Loss,
 }
 
-/// The state of losses found at the opening.
+/// The repair status of the losses found when the journal was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Loss {
     /// No record was lost.
@@ -324,7 +324,7 @@ impl Journal {
         }
     }
 
-    /// Abandons the snapshot being written. It must not be in the process of being sealed.
+    /// Abandons the snapshot being written. Its sealing must not have begun.
     pub fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         let Some(draft) = self.snapshots.draft.take_if(|draft| draft.sealing.is_none()) else {
             assert!(self.snapshots.draft.is_none(), "a snapshot that is being sealed is not given up");
@@ -429,7 +429,7 @@ fn frame(seal: &SnapshotSeal, number: u64, data: &[u8]) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// The content of a block, if it is undamaged and the expected one.
+/// The content of a block, if the block is undamaged and has the expected number and index.
 fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
     let whole = bytes.len() == FRAME + seal.bytes_of(number)
         && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()

@@ -1,4 +1,4 @@
-//! The journal's writer: group commits, id slots, the switch to the next segment, and the writes of the opening.
+//! The journal's writer: group commits, id slots, the switch to the next segment, and the writes at start-up.
 
 use super::{
     Journal,
@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 /// Payloads of at least this many bytes are written from their own buffer; smaller ones are copied into a common one.
 const BY_REFERENCE: usize = 4096;
-/// Once this many slots wait, the next round writes them. That many slots fill four disk blocks.
+/// Once this many slots are pending, the next round writes them. That many slots fill four disk blocks.
 const UNSEALED_MAX: usize = 128;
 
 /// The state of the journal's segments.
@@ -30,9 +30,9 @@ pub(super) enum WriterStage {
     Closed,
     /// The fresh segment of this incarnation is being created.
     Creating,
-    /// Recovered records are being copied into the fresh segment, from the last seal on.
+    /// The records recovered from the last seal onwards are being copied into the fresh segment.
     Copying,
-    /// The identity is being updated to name the new segment. `change` is the number of that identity change.
+    /// The identity is being updated to point to the new segment. `change` is the number of that identity change.
     Naming { change: u64 },
     /// Rounds are written as records arrive.
     Running,
@@ -64,7 +64,7 @@ pub(super) struct Creation {
     pub(super) old: Option<u64>,
 }
 
-/// A write to the current segment in progress.
+/// A group commit in progress: one write to the current segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Round {
     pub(super) op: OpId,
@@ -236,7 +236,7 @@ impl Journal {
     }
 
     /// Copies the recovered records with their slots, in one write. The segment is used only after this write and the
-    /// identity that names it are durable.
+    /// identity that points to it are durable.
     fn write_copies(&mut self, now: Time, out: &mut Vec<Output>) {
         let copies = core::mem::take(&mut self.copies);
         if copies.is_empty() {
@@ -251,7 +251,7 @@ impl Journal {
         self.round = Some(Round { op, since: now, segment, records: 0, seals: 0, bytes: 0, headers: Vec::new() });
     }
 
-    /// Names the current segment as the newest in the next identity update.
+    /// Records the current segment as the newest in the next identity update.
     fn name_segment(&mut self) {
         self.identity.stored.newest = self.segment().number;
         self.stage = WriterStage::Naming { change: self.identity.changed() };
@@ -408,8 +408,8 @@ impl Pieces {
         Self { buffer: Vec::with_capacity(slots * SLOT + records), pieces: Vec::new() }
     }
 
-    /// Adds the slots of one seal. Each names the first and last record of the seal, just as each record names the
-    /// first and last of its round.
+    /// Adds the slots of one seal. Each slot holds the ordinals of the seal's first and last record, just as each
+    /// record holds those of its round.
     fn slots(&mut self, headers: &[Header]) {
         let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return };
         let (round_first, round_last) = (first.ordinal, last.ordinal);

@@ -20,9 +20,9 @@ pub enum ReadMode {
     #[default]
     Leader,
     /// A quorum read: any member that serves such reads answers, after a phase 1 quorum has reported how far its logs
-    /// go. Linearizable.
+    /// extend. Linearizable.
     Participant,
-    /// Any member answers at once from its own state. The result was current at the revision it names, and may be old.
+    /// Any member answers at once from its own state. The result is as of the reported revision, and may be old.
     Stale,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for ReadMode {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClientRequest {
     /// The client's number for the request, repeated in the response. A write is identified by its session and sequence
-    /// number instead, and an inquiry by the request that it is about.
+    /// number instead, and an inquiry by the request that it refers to.
     pub tag: u64,
     /// Who sent the request. A frame carries only the name of the program. The driver adds the other fields: see
     /// [`ClientRequest::set_caller`].
@@ -82,8 +82,8 @@ pub enum Body<P = Bytes> {
         mode: ReadMode,
         payload: P,
     },
-    /// Asks whether the node still works on a request that was sent on this connection. A client sends this instead of
-    /// a retry. The response is [`ClientResponse::Progress`].
+    /// Asks whether the node is still working on a request that was sent on this connection. A client sends this
+    /// instead of a retry. The response is [`ClientResponse::Progress`].
     Inquire {
         request: RequestKey,
     },
@@ -132,14 +132,14 @@ pub enum Admin {
     /// request too. After [`Refusal::Deposed`] the outcome is unknown; every other refusal is final.
     ChangeMembers {
         change: Box<Change>,
-        /// Make the change even if the cluster would stop when a new disk fails.
+        /// Make the change even if the failure of a new disk would then stop the cluster.
         force: bool,
     },
     /// Asks for a snapshot that covers everything up to `above`, for a backup. A node that has no such snapshot starts
     /// to take one. It responds with [`ClientResponse::Snapshot`] at once, so the client repeats the request until the
     /// snapshot exists.
     Snapshot { above: Index },
-    /// Asks for a block of the node's snapshot. If the node has another snapshot by now, or the block is damaged, the
+    /// Asks for a block of the node's snapshot. If that snapshot has been replaced, or the block is damaged, the
     /// response is [`ClientResponse::Snapshot`].
     SnapshotBlock { seal: SnapshotSeal, number: u64 },
 }
@@ -157,7 +157,7 @@ impl ClientRequest {
         Self { tag, caller: Caller::ANONYMOUS, body: body.into() }
     }
 
-    /// This request with another caller.
+    /// Returns this request with its caller replaced.
     #[inline]
     #[must_use]
     pub fn by(self, caller: Caller) -> Self {
@@ -204,7 +204,7 @@ pub enum ClientResponse<P = Bytes> {
         /// The session expires after this much time without a request.
         ttl: Span,
     },
-    /// A write was executed, now or at an earlier attempt.
+    /// A write was executed, by this attempt or an earlier one.
     Written {
         /// From the request.
         session: SessionId,
@@ -282,7 +282,7 @@ pub enum ClientResponse<P = Bytes> {
         /// snapshot makes progress.
         written: u64,
     },
-    /// A block of that snapshot.
+    /// A block of the node's durable snapshot.
     SnapshotBlock { tag: u64, payload: P },
     /// The response to `Roster`.
     Roster { tag: u64, roster: Box<Roster> },
@@ -335,7 +335,7 @@ pub struct ClusterFacts {
     pub id: ClusterId,
     /// Number of members.
     pub members: u8,
-    /// Number of members in its smallest phase 2 quorum: the fewest that can commit a write.
+    /// Number of members in the cluster's smallest phase 2 quorum: the fewest that can commit a write.
     pub quorum: u8,
 }
 
@@ -367,7 +367,7 @@ pub enum Refusal {
         /// A retry sooner than this would probably be refused too. Zero if the node has no estimate.
         retry_after: Span,
     },
-    /// Not queued: the service rejects it, for this reason.
+    /// Not queued: the service rejects the request, for this reason.
     Invalid(String),
     /// Not queued: the request is over a size limit.
     TooLarge {
@@ -396,7 +396,7 @@ pub enum Refusal {
     Full { limit: u64 },
     /// The watch has ended, because some of its events are no longer in the history.
     Compacted {
-        /// The oldest revision from which keys can be watched.
+        /// The oldest revision at which a watch can start.
         oldest: Revision,
     },
     /// The configuration was not changed, for this reason.

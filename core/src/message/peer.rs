@@ -105,14 +105,14 @@ pub enum PeerMessage<P = Batch> {
     Entries {
         /// From the request.
         nonce: (Incarnation, u64),
-        /// The sender's view and commit index, if it leads with an open window.
+        /// The sender's view and commit index, if it leads and its window is open.
         leading: Option<Box<(View, Index)>>,
         /// Indexes and batches.
         entries: Vec<(Index, P)>,
     },
-    /// Asks a delegate to run phase 2 for this proposal. A (view, index) always carries the same batch.
+    /// Asks a delegate to run phase 2 for this proposal. The batch for a given view and index never changes.
     Delegate {
-        /// The sender's view, which it leads.
+        /// The view that the sender leads.
         view: View,
         index: Index,
         batch: P,
@@ -133,7 +133,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         outcome: ForwardOutcome,
     },
-    /// Asks how far the receiver's log goes, for a quorum read.
+    /// Asks how far the receiver's log extends, for a quorum read.
     HighWaterAsk {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
@@ -159,13 +159,13 @@ pub enum PeerMessage<P = Batch> {
         /// The snapshot must include at least this index.
         above: Index,
     },
-    /// Offers the sender's newest snapshot, because requested entries are compacted away.
+    /// Offers the sender's newest snapshot, because the requested entries have been compacted away.
     SnapshotOffer { seal: SnapshotSeal },
     /// Asks for block `next` of a snapshot. All blocks before it are durable at the sender.
     SnapshotAck { seal: SnapshotSeal, next: u64 },
     /// One block of a snapshot.
     SnapshotChunk { seal: Box<SnapshotSeal>, number: u64, data: Bytes },
-    /// The leader reports that it and a majority of the members had a different state than the receiver.
+    /// The leader reports that the receiver's state differed from that of the leader and a majority of the members.
     Diverged {
         /// The index after which the states were compared.
         index: Index,
@@ -192,9 +192,9 @@ pub enum PeerMessage<P = Batch> {
     },
     /// Reports the sender's start-up settings. Sent once on each link.
     Launched(Box<Launch>),
-    /// The sender's [`PeerStatus`], sent periodically on links at which one end has no vote.
+    /// The sender's [`PeerStatus`], sent periodically on links where one end has no vote.
     Standing(Box<PeerStatus>),
-    /// Like `Accept`, for a receiver that may have the batch. It travels behind all earlier copies of the batch.
+    /// Like `Accept`, for a receiver that may have the batch already. It never overtakes an earlier copy of the batch.
     AcceptDigest(Box<AcceptDigest>),
     /// The answer to `AcceptDigest` if the sender lacks the batch.
     Missing {
@@ -211,7 +211,7 @@ pub enum PeerMessage<P = Batch> {
     Batches { batches: Vec<(Index, P)> },
     /// Asks for a `ProbeAck`.
     Probe(Probe),
-    /// Echoes a probe. It travels behind all bulk data that the sender has sent before.
+    /// Echoes a probe. It never overtakes bulk data that the sender has sent before.
     ProbeAck(Probe),
     /// Asks the leader for a change of the configuration, on behalf of a client of the sender.
     ForwardChange(Box<ForwardedChange>),
@@ -228,7 +228,7 @@ pub enum PeerMessage<P = Batch> {
 /// An operator's request for a change, on its way from a follower to the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForwardedChange {
-    /// Identifies the request: the sender's incarnation, and the counter of its `Forward` messages.
+    /// Identifies the request: the sender's incarnation, and a counter shared with its `Forward` messages.
     pub nonce: (Incarnation, u64),
     /// Only the leader of this view accepts the request.
     pub view: View,
@@ -297,7 +297,7 @@ pub enum ForwardOutcome {
         /// Number of consecutive commands.
         count: u32,
     },
-    /// The leader will report no index for some of the commands. They may be executed anyway.
+    /// The leader will not report an index for some of the commands. They may be executed anyway.
     Refused { first: u32, count: u32 },
     /// Some of the commands were refused because of overload, and will never be executed.
     Overloaded { first: u32, count: u32, retry_after: Span },
@@ -424,9 +424,9 @@ pub struct Hello {
     /// The nonce of the sender's disk.
     pub nonce: DiskNonce,
     pub incarnation: Incarnation,
-    /// The cluster id, and the disk nonces of its first members in their order, once they are durable at the sender.
+    /// The cluster id, and the disk nonces of its initial members in member order, once they are durable at the sender.
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
-    /// Whether the sender knows that the bootstrap is durable at every first member.
+    /// Whether the sender knows that the bootstrap is durable at every initial member.
     pub complete: bool,
     pub genesis: u64,
     /// Whether the sender waits for the receiver's `Hello`.
@@ -442,7 +442,7 @@ pub enum LinkRefusal {
     Genesis,
     /// The node belongs to another cluster.
     Cluster,
-    /// The id belongs to no member.
+    /// No member has this id.
     Stranger,
     /// The id is known to belong to another disk: the directory was emptied or replaced.
     Disk,
@@ -488,9 +488,9 @@ pub struct Promise<P = Batch> {
     pub compacted_below: Index,
     /// The sender knows everything up to here to be committed.
     pub commit_index: Index,
-    /// The sender cannot identify every record it lost: only entries marked `certain` are complete.
+    /// The sender cannot identify every record it lost: only entries marked `certain` are known to be complete.
     pub loss: bool,
-    /// In ascending order.
+    /// In ascending order of index.
     pub entries: Vec<PromiseEntry<P>>,
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub enum Role {
     /// The node is making its new incarnation durable.
     Opening,
-    /// The node waits for the other first members of a new cluster.
+    /// The node waits for the other initial members of a new cluster.
     Bootstrapping,
     /// The node follows the log without a vote.
     Learner,
@@ -85,13 +85,13 @@ pub struct Status {
     /// Number of open sessions.
     pub sessions: u64,
     pub log_time: Time,
-    /// Number of entries with a lost payload that wait for repair.
+    /// Number of entries whose payload is lost and awaits repair.
     pub unknown: u64,
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
     pub log_incomplete: bool,
 }
 
-/// The status of a node, its load, and its process, disk and machine.
+/// A node's status and load, and the state of its process, disk and machine.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub status: Status,
@@ -129,7 +129,7 @@ pub struct Usage {
 /// An alarm of etcd's API. An alarm that an operator raises is replicated, and stays until an operator clears it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Alarm {
-    /// The member id that the operator has named. The alarm holds for the whole cluster.
+    /// The member id that the operator specified. The alarm applies to the whole cluster regardless.
     pub member: u64,
     pub kind: AlarmKind,
 }
@@ -157,7 +157,7 @@ impl fmt::Display for AlarmKind {
 pub struct Launch {
     /// The host name of its machine.
     pub machine: String,
-    /// A shell command that starts it again, complete and with absolute paths.
+    /// The full shell command that restarts it, with absolute paths.
     pub start: String,
     /// A shell command that shuts it down.
     pub stop: String,
@@ -197,15 +197,15 @@ impl Utilization {
     }
 }
 
-/// The process, disk and machine of a node. The node leaves this empty, and its driver fills it in when the response
-/// passes through.
+/// The state of a node's process, disk and machine. The node leaves this empty, and its driver fills it in before
+/// sending the response.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Host {
     /// The version of Ios.
     pub version: String,
     /// How long the process has been running.
     pub uptime: Span,
-    /// The time of day, in nanoseconds since 1970.
+    /// The wall-clock time, in nanoseconds since 1970.
     pub unix_ns: u64,
     /// Number of unplanned elections within the last [`Host::ELECTIONS_PERIOD`]. Transfers of leadership do not count.
     pub recent_elections: u64,
@@ -228,13 +228,13 @@ pub struct Host {
     pub storage: Storage,
     /// The node's peer address, if it is a loopback address although other members are on other machines.
     pub loopback: Option<String>,
-    /// How long writes have waited without any progress of the log.
+    /// How long writes have waited without the log advancing.
     pub commit_wait: Span,
     /// Bytes of incomplete requests and unsent answers, in all protocols.
     pub client_memory: Utilization,
     /// The refusals of the last minute.
     pub refusals: Refusals,
-    /// The certificate for clients of etcd, if they use TLS.
+    /// The certificate presented to etcd clients, if they use TLS.
     pub certificate: Option<Certificate>,
 }
 
@@ -256,11 +256,11 @@ pub struct Certificate {
     pub not_before: u64,
     /// The end of its validity, in seconds since 1970.
     pub not_after: u64,
-    /// Why the files on disk were rejected, if they differ from the certificate in use.
+    /// Why the certificate files on disk were rejected, if they differ from the certificate in use.
     pub reload_error: Option<String>,
     /// Whether its extended key usage allows server authentication.
     pub is_for_servers: bool,
-    /// Any reason, other than the certificate's dates and key usage, why some clients may fail with the files in use.
+    /// A defect of the files in use that may make some clients fail, apart from the certificate's dates and key usage.
     pub defect: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The description of a snapshot that members and clients use to copy it.
+//! A snapshot's metadata, which members and clients use to copy the snapshot.
 
 use crate::ids::Index;
 use serde::{Deserialize, Serialize};
@@ -11,11 +11,11 @@ pub const SNAPSHOT_BLOCK_MAX: u32 = 512 << 10;
 pub struct SnapshotSeal {
     /// The last index in the snapshot.
     pub index: Index,
-    /// Hash of the state in it.
+    /// Hash of the state in the snapshot.
     pub state_hash: u64,
-    /// Bytes of the stream in each block but the last.
+    /// The number of stream bytes in each block except the last.
     pub block: u32,
-    /// Bytes of the whole stream.
+    /// The length of the whole snapshot stream in bytes.
     pub length: u64,
     /// Checksum over all blocks in order.
     pub checksum: u64,
@@ -27,9 +27,9 @@ impl SnapshotSeal {
         self.length.div_ceil(u64::from(self.block.max(1)))
     }
 
-    /// Bytes of the stream in block `number`.
+    /// The number of stream bytes in block `number`.
     pub fn bytes_of(&self, number: u64) -> usize {
-        let left = self.length.saturating_sub(number.saturating_mul(u64::from(self.block)));
-        left.min(u64::from(self.block)) as usize
+        let remaining = self.length.saturating_sub(number.saturating_mul(u64::from(self.block)));
+        remaining.min(u64::from(self.block)) as usize
     }
 }

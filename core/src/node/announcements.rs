@@ -16,7 +16,7 @@ use alloc::{
     vec::Vec,
 };
 
-/// The connections to notify of a change, and the addresses to compare with.
+/// The connections to notify of a change, and the last known addresses, for detecting a change.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Announcements {
     pub(super) subscribers: BTreeSet<ConnectionId>,
@@ -47,12 +47,12 @@ impl<S: Service> Node<S> {
         // The addresses change when the log reaches an epoch, and the members change later, when the replica enters it.
         let source = (log.history().ahead(log.commit_index()).epoch, self.replica.members());
         if self.announcements.source.replace(source) != Some(source) {
-            self.compare_addresses(out);
+            self.announce_if_changed(out);
         }
     }
 
     #[cold]
-    fn compare_addresses(&mut self, out: &mut Vec<Output>) {
+    fn announce_if_changed(&mut self, out: &mut Vec<Output>) {
         let addresses = self.client_addresses();
         if addresses != self.announcements.addresses {
             self.announcements.addresses = addresses;

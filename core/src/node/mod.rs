@@ -7,8 +7,8 @@
 //!          └─ Wake ────────> answer reads, run timers, then end the loop iteration: propose, confirm reads,
 //!                            sync the journal (group commit)
 //!
-//!   after each of them: act on what is durable now; execute and answer what is committed; advance a snapshot
-//!   that is being taken or received by one block
+//!   after each input: act on newly durable records; execute and answer committed commands; process one more block
+//!   of a snapshot that is being taken or received
 //! ```
 //! A large batch is executed only after the urgent output: journal records and the next proposal. The
 //! driver performs that output and wakes the node again, which then executes while disks and peers work.
@@ -55,12 +55,12 @@ use requests::reply;
 use snapshots::BlockRequest;
 use watches::Watches;
 
-/// The reason why a node does not open.
+/// The reason why a node fails to open.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OpenError {
     /// An option is out of bounds.
     Option(OptionError),
-    /// The node is not among the first members, and its disk has not joined a running cluster either.
+    /// The node is not among the initial members, and its disk has not joined a running cluster either.
     NotAMember(NodeId),
     /// The journal cannot be opened.
     Journal(JournalError),
@@ -68,11 +68,11 @@ pub enum OpenError {
     Diverged(Index),
     /// The journal has a gap larger than any that a correct node leaves.
     LogGap(LogGap),
-    /// The journal holds a promise of a view higher than any cluster reaches.
+    /// The journal holds a promise for a view higher than any real cluster can reach.
     Promise(View),
-    /// The configuration on the disk cannot result from changes to this cluster's first configuration.
+    /// The configuration on the disk cannot result from changes to this cluster's initial configuration.
     Configuration,
-    /// The cluster has a higher level than the options of the node permit.
+    /// The cluster's level is higher than the node's options permit.
     Level(u32),
 }
 
@@ -115,7 +115,7 @@ impl fmt::Display for OpenError {
 
 impl core::error::Error for OpenError {}
 
-/// Up to this many commands or batches are executed at once, even if urgent output is waiting, because executing them
+/// Up to this many commands or batches are executed immediately, even if urgent output is waiting, because that
 /// takes less time than another iteration of the driver's loop.
 const INLINE_APPLY_MAX: usize = 8;
 
@@ -124,7 +124,7 @@ const INLINE_APPLY_MAX: usize = 8;
 pub struct Node<S> {
     config: NodeConfig,
     phase: Phase,
-    /// The latest time passed in by the driver. If the driver passes an earlier time, this one stays.
+    /// The latest time passed in by the driver. It never goes back, even if the driver's time does.
     now: Time,
     /// The latest [`Input::TimeOfDay`].
     unix_ns: u64,
@@ -132,14 +132,14 @@ pub struct Node<S> {
     journal: Journal,
     replica: Replica,
     machine: Machine<S>,
-    /// Everything up to here is executed.
+    /// All entries up to this index have been executed.
     applied: Index,
     /// Whether the last step postponed the execution of batches, so that its output could be sent first. Then the next
     /// step begins by executing them.
     is_deferred: bool,
-    /// The configurations that the log determines up to `applied`.
+    /// The configurations that result from the log up to `applied`.
     history: ConfigurationHistory,
-    /// The snapshot of the current state that is being taken.
+    /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
     /// The state that is being restored from a peer's snapshot.
     restoring: Option<Restorer<S>>,
@@ -157,7 +157,7 @@ pub struct Node<S> {
     announcements: Announcements,
     ready_reads: ReadyReads,
     watches: Watches,
-    /// Kept to reuse its memory for every batch.
+    /// A buffer for the results of a batch, reused to avoid allocations.
     answers: Vec<CommandResult>,
     latencies: Latencies,
 }
@@ -167,7 +167,7 @@ enum Phase {
     /// The journal is making this incarnation durable. No message is sent before that.
     Opening,
     Running,
-    /// Shutting down: the node leads, and transfers its leadership first.
+    /// Shutting down: the node is the leader, and transfers its leadership first.
     HandingOver,
     /// Shutting down: waits for the disk.
     Stopping,
@@ -192,7 +192,7 @@ impl<S: Service> Node<S> {
         Self::open_with(config, service, seed, now, disk, |_| {})
     }
 
-    /// Like [`Node::open`], and passes the recovered state to `observe`, even if the node then does not open.
+    /// Like [`Node::open`], and passes the recovered state to `observe`, even if opening then fails.
     pub fn open_with(
         config: NodeConfig,
         mut service: S,
@@ -342,7 +342,7 @@ impl<S: Service> Node<S> {
         self.settle(out, false);
     }
 
-    /// When the driver must feed [`Input::Wake`], and which timer requires it. `Timer::Turn` is due as soon as the
+    /// When the driver must feed [`Input::Wake`], and for which timer. `Timer::Turn` is due as soon as the
     /// driver has fed all other ready input: it ends the loop iteration.
     pub fn deadline(&self) -> Option<(Time, Timer)> {
         if self.phase == Phase::Stopped {
@@ -369,18 +369,18 @@ impl<S: Service> Node<S> {
     }
 
     /// Consumes a member that will never vote again. Returns the state in its snapshot, unless the snapshot is lost,
-    /// and the answer that it would give to a `Prepare` for all entries above the snapshot.
+    /// and the answer that the member would give to a `Prepare` for all entries above the snapshot.
     pub fn into_surviving_state(self) -> (Option<(Machine<S>, ConfigurationHistory)>, choice::Answer) {
         let answer = self.replica.answer_from(self.replica.log().base().next());
         ((!self.replica.has_lost_state()).then_some((self.machine, self.history)), answer)
     }
 
-    /// Everything up to here has been executed.
+    /// The index up to which all entries have been executed.
     pub fn applied(&self) -> Index {
         self.applied
     }
 
-    /// Whether the state comes from a backup, and how its cluster has started.
+    /// Whether the state comes from a backup, and how the cluster was started from it.
     pub fn origin(&self) -> Origin {
         self.machine.origin()
     }
@@ -515,7 +515,7 @@ impl<S: Service> Node<S> {
         is_urgent
     }
 
-    /// Whether the node evaluates reads. A node that cannot finish its start because the disk is full still answers
+    /// Whether the node evaluates reads. A node that cannot finish opening because the disk is full still answers
     /// stale reads: everything it has executed is committed, and it may hold the last copy.
     fn serves_reads(&self) -> bool {
         self.participates() || self.phase == Phase::Opening
@@ -596,7 +596,7 @@ impl<S: Service> Node<S> {
         self.journal.wants_flush() || self.replica.wants_turn(self.now, self.machine.next_expiry())
     }
 
-    /// Whether committed batches wait for execution. False if the state up to the base was lost.
+    /// Whether committed batches wait for execution. False if the state up to the log's base index was lost.
     fn wants_to_execute(&self) -> bool {
         let log = self.replica.log();
         (log.base()..log.commit_index()).contains(&self.applied)
@@ -633,7 +633,7 @@ impl<S: Service> Node<S> {
     /// Executes committed batches in order, and sends the results to clients of this node.
     fn execute(&mut self, out: &mut Vec<Output>) {
         if self.applied < self.replica.log().base() {
-            // The state up to the base was lost with its snapshot.
+            // The state up to the log's base index was lost with its snapshot.
             return;
         }
         while self.applied < self.replica.log().commit_index() {
@@ -665,7 +665,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Whether nothing is left to write, or the disk has not completed the remaining writes within an election timeout.
-    /// Records that were never written were never acknowledged.
+    /// Abandoning those writes is safe, because their records were never acknowledged.
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
         let timeout = self.config.options.election_timeout;
         self.replica.is_settled() && !self.journal.wants_flush() && !self.journal.is_writing()

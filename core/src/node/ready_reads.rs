@@ -8,23 +8,23 @@ use crate::{ids::ConnectionId, replica::reads::Read};
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
-/// Maximum bytes of `queue`, and separately of `slow`. Further reads are refused.
+/// The limit in bytes for `queue`; `slow` has its own limit of the same size. Further reads are refused.
 const BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes of reads held back for one slow client. The last read may exceed the limit.
+/// Maximum bytes of reads held back for one slow client. The last read added may take the total above this.
 const CLIENT_BYTES_MAX: usize = 1 << 20;
 
 /// Reads that are ready to be answered.
 #[derive(Clone, Default, Debug)]
 pub(super) struct ReadyReads {
-    /// Reads of clients that are not known to be slow, in the order of arrival.
+    /// Reads from clients that are not known to be slow, in the order of arrival.
     queue: VecDeque<Read>,
     /// Bytes of the reads in `queue`.
     queued: usize,
-    /// Reads of clients whose send buffer was full when it was their turn.
+    /// Reads from clients whose send buffer was full when it was their turn.
     slow: BTreeMap<ConnectionId, SlowClient>,
     /// Bytes of the reads in `slow`.
     held: usize,
-    /// Clients in `slow` whose send buffer has drained. They are served in rotation.
+    /// Clients in `slow` whose send buffer has drained. They are served round-robin.
     ring: VecDeque<ConnectionId>,
 }
 
@@ -67,7 +67,7 @@ impl ReadyReads {
         self.next_slow().map(Ok)
     }
 
-    /// The next read of a slow client whose send buffer has drained.
+    /// The next read from a slow client whose send buffer has drained.
     pub fn next_slow(&mut self) -> Option<Read> {
         let connection = self.ring.pop_front()?;
         let slow = self.slow.get_mut(&connection).expect("a client in the ring is in `slow`");
@@ -108,7 +108,7 @@ impl ReadyReads {
         }
     }
 
-    /// Drops the reads of a closed connection.
+    /// Drops the read requests of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
         self.held -= self.slow.remove(&connection).map_or(0, |slow| slow.bytes);
         self.ring.retain(|other| *other != connection);

@@ -28,7 +28,7 @@ const ANSWER_MIN: usize = 64;
 /// A write of more than this many bytes is never urgent. The limit leaves room for the ids of 16,000 leases.
 const URGENT_MAX: usize = 128 << 10;
 
-/// The response to a request, or `None` if it follows later.
+/// The response to a request, or `None` if the response is sent later.
 pub(super) type Handled = Result<Option<ClientResponse>, Refusal>;
 
 impl<S: Service> Node<S> {
@@ -64,7 +64,7 @@ impl<S: Service> Node<S> {
                 }
                 Ok(Some(ClientResponse::Done { tag }))
             }
-            // The responses of a watch follow at the end of the loop iteration.
+            // A watch's responses are sent at the end of the loop iteration.
             Body::Watch { from, credit, payload } => self.may_watch(&payload).and_then(|()| {
                 self.watches
                     .add(self.machine.service(), (connection, tag), caller, &payload, from, credit)
@@ -159,7 +159,7 @@ impl<S: Service> Node<S> {
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 
-    /// Sends events of watches.
+    /// Sends pending events to watchers.
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {
             let progresses = !self.replica.lacks_batches() || self.watches.progresses(self.applied);
@@ -184,8 +184,8 @@ impl<S: Service> Node<S> {
         }
     }
 
-    /// Answers reads until their results total [`ANSWERS_PER_STEP`] bytes. Also answers one read of a slow client, so
-    /// that other clients cannot starve that client.
+    /// Answers reads until their results total [`ANSWERS_PER_STEP`] bytes. Also answers one read from a slow client,
+    /// so that the others cannot starve it.
     pub(super) fn answer_reads(&mut self, out: &mut Vec<Output>) {
         if !self.serves_reads() {
             return;

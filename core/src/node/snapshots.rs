@@ -1,8 +1,8 @@
 //! The node's part in snapshots: it encodes its own state, and restores a state received from a peer.
 //!
 //! A snapshot is taken in small steps: each time the disk has written a block, the next one is encoded from a bounded
-//! part of the state. A received snapshot is restored beside the current state, and replaces it in one step once it is
-//! durable.
+//! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, it
+//! replaces that state in one step.
 //!
 //! A client copies the newest snapshot for a backup, block by block. It gets a file that is already on disk, so a
 //! backup costs the event loop little more than sending it.
@@ -170,9 +170,9 @@ impl<S: Service> Node<S> {
         }
     }
 
-    // ---- Copies for clients.
+    // ---- Snapshot downloads by clients.
 
-    /// Handles a request for a block. The reply follows when the disk has read it.
+    /// Handles a request for a block. The reply is sent once the block has been read from disk.
     pub(super) fn copy_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> Handled {
         let newest = self.journal.snapshot().copied();
         if newest != Some(block.seal) || block.number >= block.seal.blocks() {
@@ -199,7 +199,7 @@ impl<S: Service> Node<S> {
         if !self.journal.keeps_snapshots() {
             return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
         }
-        // Until `above` is applied, a new snapshot would not reach that index.
+        // Until `above` is applied, a new snapshot would not cover that index.
         if above <= self.applied {
             self.replica.want_snapshot(above);
         }
@@ -211,7 +211,7 @@ impl<S: Service> Node<S> {
         ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(0, |seal| seal.length) }
     }
 
-    /// Passes each block that the disk has read to the client or peer that waits for it.
+    /// Passes each block that was read from disk to the client or peer that waits for it.
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((seal, number, read)) = self.journal.take_read() {
             if read == BlockRead::Damaged {

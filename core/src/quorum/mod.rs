@@ -2,9 +2,9 @@
 //! quorum, Q1).
 //!
 //! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two Q2s need
-//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if that holds. The property is proved by arithmetic
-//! where possible (two counts or weights that together exceed the total; a row and a column of a grid always cross),
-//! otherwise by testing every pair.
+//! not intersect, nor two Q1s. A [`QuorumSystem`] can only be built if it meets the requirement. This is proved by
+//! arithmetic where possible (two counts or weights that together exceed the total; a row and a column of a grid always
+//! cross), otherwise by testing every pair.
 //!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
 //! outside this module compares the number of members with anything.
@@ -23,7 +23,7 @@ pub const MEMBERS_MAX: usize = 16;
 /// Maximum number of sets that an explicit quorum system may list for one phase.
 pub const SETS_MAX: usize = 128;
 
-/// A checked quorum system for a fixed set of members.
+/// A validated quorum system for a fixed set of members.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct QuorumSystem {
     members: NodeSet,
@@ -74,7 +74,7 @@ pub enum QuorumError {
         /// The weight of all members together.
         total: u32,
     },
-    /// A set names a node that is not a member.
+    /// An explicit quorum contains a node that is not a member.
     NotMember { spec: QuorumSpec, node: NodeId },
     /// A phase lists no sets, or more than [`SETS_MAX`].
     Sets(usize),
@@ -203,8 +203,8 @@ impl QuorumSystem {
         }
     }
 
-    /// Tests every split of the members in two. Disjoint quorums exist only if some split has a Q2 on one side and a Q1
-    /// on the other.
+    /// Tests every split of the members into two sets. Disjoint quorums exist only if some split has a Q2 on one side
+    /// and a Q1 on the other.
     fn disjoint_split(&self) -> Option<(NodeSet, NodeSet)> {
         let is_pair =
             |(one, other): &(NodeSet, NodeSet)| self.has_phase2_quorum(*one) && self.has_phase1_quorum(*other);
@@ -291,7 +291,7 @@ fn total(weights: &[u16]) -> u32 {
     weights.iter().copied().map(u32::from).sum()
 }
 
-/// Removes from `nodes` every member that `suffices` does not need.
+/// Shrinks `nodes` to a minimal subset that still satisfies `suffices`.
 fn smallest_within(nodes: NodeSet, suffices: impl Fn(NodeSet) -> bool) -> NodeSet {
     nodes.iter().fold(nodes, |rest, node| if suffices(rest.without(node)) { rest.without(node) } else { rest })
 }

@@ -1,4 +1,4 @@
-//! The specification of a quorum system, and its text form. Printing and parsing are inverse.
+//! The specification of a quorum system, and its text form. Printing and parsing are inverses of each other.
 //!
 //! | text | phase 2 quorum (Q2) | phase 1 quorum (Q1) |
 //! | --- | --- | --- |
@@ -7,10 +7,10 @@
 //! | `all-in` | all members | any one member |
 //! | `one-in` | any one member | all members |
 //! | `fixed:K` | any K | any n + 1 - K |
-//! | `weighted:3,1,1,1/q2=4/q1=3` | members that weigh at least 4 together | at least 3 |
+//! | `weighted:3,1,1,1/q2=4/q1=3` | a total weight of at least 4 | a total weight of at least 3 |
 //! | `grid:RxC` | a column (one member of each row) | a row |
 //! | `grid:RxC/transposed` | a row | a column (one member of each row) |
-//! | `explicit:q2=0+1,1+2/q1=1,0+2` | one of the sets 0 1, 1 2 | one of the sets 1, 0 2 |
+//! | `explicit:q2=0+1,1+2/q1=1,0+2` | {0, 1} or {1, 2} | {1} or {0, 2} |
 //!
 //! Weights are listed by ascending member id, and members fill a grid row by row in that order. An explicit system
 //! lists sets of member ids. The spellings of the Go prototype (`strict majority`, `non-strict majority`) are parsed
@@ -22,7 +22,7 @@ use alloc::{string::ToString, vec::Vec};
 use core::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
-/// A quorum system as configured. [`QuorumSystem`](super::QuorumSystem) works out its quorums for given members.
+/// A quorum system as configured. [`QuorumSystem`](super::QuorumSystem) derives its quorums for given members.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum QuorumSpec {
     /// More than half of the members for both phases.
@@ -78,7 +78,7 @@ impl fmt::Display for QuorumSpec {
             QuorumSpec::Fixed(k) => write!(f, "fixed:{k}"),
             QuorumSpec::Weighted { weights, phase2, phase1 } => {
                 f.write_str("weighted:")?;
-                separated(f, ",", weights)?;
+                write_separated(f, ",", weights)?;
                 write!(f, "/q2={phase2}/q1={phase1}")
             }
             QuorumSpec::Grid { rows, columns, transposed } => {
@@ -86,26 +86,30 @@ impl fmt::Display for QuorumSpec {
             }
             QuorumSpec::Explicit { phase2, phase1 } => {
                 f.write_str("explicit:q2=")?;
-                separated(f, ",", phase2.iter().map(Joined))?;
+                write_separated(f, ",", phase2.iter().map(Joined))?;
                 f.write_str("/q1=")?;
-                separated(f, ",", phase1.iter().map(Joined))
+                write_separated(f, ",", phase1.iter().map(Joined))
             }
         }
     }
 }
 
-/// Prints a set as an explicit system spells it: `0+1`.
+/// Prints a set in the syntax of explicit quorum systems: `0+1`.
 struct Joined<'a>(&'a NodeSet);
 
 impl fmt::Display for Joined<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        separated(f, "+", self.0.iter().map(|node| node.0))
+        write_separated(f, "+", self.0.iter().map(|node| node.0))
     }
 }
 
-fn separated(f: &mut fmt::Formatter<'_>, by: &str, items: impl IntoIterator<Item = impl fmt::Display>) -> fmt::Result {
+fn write_separated(
+    f: &mut fmt::Formatter<'_>,
+    separator: &str,
+    items: impl IntoIterator<Item = impl fmt::Display>,
+) -> fmt::Result {
     for (position, item) in items.into_iter().enumerate() {
-        write!(f, "{}{item}", if position == 0 { "" } else { by })?;
+        write!(f, "{}{item}", if position == 0 { "" } else { separator })?;
     }
     Ok(())
 }
@@ -119,9 +123,9 @@ impl FromStr for QuorumSpec {
         let malformed = |form| QuorumError::Malformed { text: text.to_string(), form };
         match kind {
             "fixed" => rest.trim().parse().map(QuorumSpec::Fixed).map_err(|_| malformed("fixed:K")),
-            "weighted" => weighted(rest).ok_or_else(|| malformed("weighted:3,1,1,1/q2=4/q1=3")),
-            "grid" => grid(rest).ok_or_else(|| malformed("grid:2x3 or grid:2x3/transposed")),
-            "explicit" => explicit(rest).ok_or_else(|| malformed("explicit:q2=0+1,1+2/q1=1,0+2")),
+            "weighted" => parse_weighted(rest).ok_or_else(|| malformed("weighted:3,1,1,1/q2=4/q1=3")),
+            "grid" => parse_grid(rest).ok_or_else(|| malformed("grid:2x3 or grid:2x3/transposed")),
+            "explicit" => parse_explicit(rest).ok_or_else(|| malformed("explicit:q2=0+1,1+2/q1=1,0+2")),
             _ => match text {
                 "majority" | "strict majority" => Ok(QuorumSpec::Majority),
                 "non-strict-majority" | "non-strict majority" => Ok(QuorumSpec::NonStrictMajority),
@@ -133,14 +137,14 @@ impl FromStr for QuorumSpec {
     }
 }
 
-fn weighted(text: &str) -> Option<QuorumSpec> {
+fn parse_weighted(text: &str) -> Option<QuorumSpec> {
     let (weights, thresholds) = text.split_once('/')?;
     let weights = weights.split(',').map(|weight| weight.parse().ok()).collect::<Option<_>>()?;
-    let (phase2, phase1) = both_phases(thresholds)?;
+    let (phase2, phase1) = split_phases(thresholds)?;
     Some(QuorumSpec::Weighted { weights, phase2: phase2.parse().ok()?, phase1: phase1.parse().ok()? })
 }
 
-fn grid(text: &str) -> Option<QuorumSpec> {
+fn parse_grid(text: &str) -> Option<QuorumSpec> {
     let (shape, transposed) = match text.strip_suffix("/transposed") {
         Some(shape) => (shape, true),
         None => (text, false),
@@ -149,18 +153,18 @@ fn grid(text: &str) -> Option<QuorumSpec> {
     Some(QuorumSpec::Grid { rows: rows.parse().ok()?, columns: columns.parse().ok()?, transposed })
 }
 
-fn explicit(text: &str) -> Option<QuorumSpec> {
-    let (phase2, phase1) = both_phases(text)?;
-    Some(QuorumSpec::Explicit { phase2: sets(phase2)?, phase1: sets(phase1)? })
+fn parse_explicit(text: &str) -> Option<QuorumSpec> {
+    let (phase2, phase1) = split_phases(text)?;
+    Some(QuorumSpec::Explicit { phase2: parse_sets(phase2)?, phase1: parse_sets(phase1)? })
 }
 
-fn sets(text: &str) -> Option<Vec<NodeSet>> {
-    let id = |id: &str| NodeId::try_from(id.strip_prefix('n').unwrap_or(id).parse::<u8>().ok()?).ok();
-    text.split(',').map(|set| set.split('+').map(id).collect()).collect()
+fn parse_sets(text: &str) -> Option<Vec<NodeSet>> {
+    let parse_id = |id: &str| NodeId::try_from(id.strip_prefix('n').unwrap_or(id).parse::<u8>().ok()?).ok();
+    text.split(',').map(|set| set.split('+').map(parse_id).collect()).collect()
 }
 
 /// The values of `q2=` and `q1=`, which may come in either order.
-fn both_phases(text: &str) -> Option<(&str, &str)> {
+fn split_phases(text: &str) -> Option<(&str, &str)> {
     let (first, second) = text.split_once('/')?;
     match (first.strip_prefix("q2="), second.strip_prefix("q1=")) {
         (Some(phase2), Some(phase1)) => Some((phase2, phase1)),

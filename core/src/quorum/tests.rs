@@ -21,7 +21,7 @@ fn check(spec: &QuorumSpec, n: u8) {
     assert_eq!(Some(system.smallest_phase2_quorum()), smallest, "{spec} of {n}");
     for q1 in &phase1 {
         for q2 in &phase2 {
-            assert!(!q1.intersection(*q2).is_empty(), "{spec} of {n}: {q1} misses {q2}");
+            assert!(!q1.intersection(*q2).is_empty(), "{spec} of {n}: {q1} does not intersect {q2}");
         }
     }
 }
@@ -49,7 +49,7 @@ fn phase1_and_phase2_quorums_intersect_up_to_seven_members() {
 #[test]
 fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
     let mut verdicts = [0; 2];
-    let mut judge = |spec: QuorumSpec, n: u8, q2: &dyn Fn(NodeSet) -> bool, q1: &dyn Fn(NodeSet) -> bool| {
+    let mut check_verdict = |spec: QuorumSpec, n: u8, q2: &dyn Fn(NodeSet) -> bool, q1: &dyn Fn(NodeSet) -> bool| {
         let disjoint = members(n).subsets().any(|set| q2(set) && q1(members(n).difference(set)));
         verdicts[usize::from(disjoint)] += 1;
         match QuorumSystem::new(&spec, members(n)) {
@@ -66,16 +66,16 @@ fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
         for phase2 in 0..=total(&weights) {
             for phase1 in 0..=total(&weights) {
                 let spec = QuorumSpec::Weighted { weights: weights.to_vec(), phase2, phase1 };
-                judge(spec, 4, &|set| weigh(set) >= phase2, &|set| weigh(set) >= phase1);
+                check_verdict(spec, 4, &|set| weigh(set) >= phase2, &|set| weigh(set) >= phase1);
             }
         }
     }
-    // Every choice of two sets of three members for one phase, and of one set for the other.
+    // Among three members: every choice of two sets for phase 2 and one set for phase 1.
     let all: Vec<NodeSet> = members(3).subsets().collect();
-    for (one, two, three) in all.iter().flat_map(|a| all.iter().flat_map(|b| all.iter().map(|c| (*a, *b, *c)))) {
-        let spec = QuorumSpec::Explicit { phase2: vec![one, two], phase1: vec![three] };
+    for (q2_a, q2_b, q1) in all.iter().flat_map(|a| all.iter().flat_map(|b| all.iter().map(|c| (*a, *b, *c)))) {
+        let spec = QuorumSpec::Explicit { phase2: vec![q2_a, q2_b], phase1: vec![q1] };
         let contains = |set: NodeSet, quorum: NodeSet| quorum.difference(set).is_empty();
-        judge(spec, 3, &|set| contains(set, one) || contains(set, two), &|set| contains(set, three));
+        check_verdict(spec, 3, &|set| contains(set, q2_a) || contains(set, q2_b), &|set| contains(set, q1));
     }
     assert!(verdicts[0] > 100 && verdicts[1] > 100, "both verdicts are common: {verdicts:?}");
 }
@@ -89,7 +89,7 @@ fn each_invalid_quorum_system_has_its_own_error() {
         let error = error(&format!("fixed:{k}"), 5);
         assert!(error.contains("K must be from 1 to 5"), "{error}");
     }
-    for (text, sentence) in [
+    for (text, expected) in [
         ("weighted:3,1,1/q2=4/q1=3", "needs 3 members, but there are 4"),
         ("weighted:3,1,1,1/q2=7/q1=1", "a quorum must weigh 7, and all members together weigh 6"),
         (
@@ -103,22 +103,22 @@ fn each_invalid_quorum_system_has_its_own_error() {
         ("explicit:q2=0+1,2+3/q1=0+2,2", "the phase 2 quorum {n0 n1} and the phase 1 quorum {n2}"),
     ] {
         let error = error(text, 4);
-        assert!(error.contains(sentence) && error.contains(text), "{error}");
+        assert!(error.contains(expected) && error.contains(text), "{error}");
     }
     assert_eq!(QuorumSystem::new(&QuorumSpec::Majority, NodeSet::EMPTY), Err(QuorumError::Members(0)));
     assert_eq!(QuorumSystem::new(&QuorumSpec::Majority, members(17)), Err(QuorumError::Members(17)));
-    let many = QuorumSpec::Explicit { phase2: vec![members(1); SETS_MAX + 1], phase1: vec![members(1)] };
-    assert_eq!(QuorumSystem::new(&many, members(1)), Err(QuorumError::Sets(SETS_MAX + 1)));
-    let none = QuorumSpec::Explicit { phase2: vec![members(1)], phase1: vec![] };
-    assert_eq!(QuorumSystem::new(&none, members(1)), Err(QuorumError::Sets(0)));
+    let too_many_sets = QuorumSpec::Explicit { phase2: vec![members(1); SETS_MAX + 1], phase1: vec![members(1)] };
+    assert_eq!(QuorumSystem::new(&too_many_sets, members(1)), Err(QuorumError::Sets(SETS_MAX + 1)));
+    let no_sets = QuorumSpec::Explicit { phase2: vec![members(1)], phase1: vec![] };
+    assert_eq!(QuorumSystem::new(&no_sets, members(1)), Err(QuorumError::Sets(0)));
 }
 
 #[test]
 fn votes_of_non_members_do_not_count() {
-    let strangers: NodeSet = [NodeId(0), NodeId(7), NodeId(8)].into_iter().collect();
+    let with_non_members: NodeSet = [NodeId(0), NodeId(7), NodeId(8)].into_iter().collect();
     for text in ["majority", "weighted:1,1,1/q2=2/q1=2", "grid:3x1", "explicit:q2=0+1/q1=1"] {
         let system = QuorumSystem::new(&text.parse().unwrap(), members(3)).unwrap();
-        assert!(!system.has_phase2_quorum(strangers), "{text}");
+        assert!(!system.has_phase2_quorum(with_non_members), "{text}");
     }
 }
 

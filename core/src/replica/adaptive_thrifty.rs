@@ -1,6 +1,6 @@
 //! Adaptive thrifty mode: measures whether it is faster to send a batch to a quorum only, instead of to every member.
 //!
-//! Asking every member keeps one slow acceptor from delaying a batch. The price is one message and one sync for each
+//! Sending to all keeps one slow acceptor from delaying a batch. The price is one message and one sync for each
 //! member that was not needed. If members run on separate machines, that extra work delays no other member. If they
 //! share a disk, processors or an uplink, the unneeded members slow down the needed ones.
 //!
@@ -8,10 +8,10 @@
 //! *trial* of [`BLOCK`] batches. It compares the second half of the trial, when members that were left out before have
 //! caught up, with the second half of the block before it, which ran under the same load. With enough measurements, it
 //! switches to the other mode if that is clearly faster. One late thrifty batch loses more time than thousands of
-//! others save. So after a late batch the leader asks every member again, until new measurements favour the quorum.
+//! others save. So after a late batch the leader sends to all again, until new measurements favour thrifty mode.
 //!
 //! # Why it is safe
-//! This file only affects which members are asked *first*. A late batch goes to every member.
+//! This file only affects which members receive a batch *first*. A late batch goes to every member.
 
 use crate::{ids::Index, time::Span};
 
@@ -63,8 +63,8 @@ impl AdaptiveThrifty {
         self.is_enabled != is_trial
     }
 
-    /// Records that the batch at `index` was chosen `span` after it was first sent. `thrifty` says whether only a
-    /// quorum was asked.
+    /// Records that the batch at `index` took `span` from its first send until it was chosen. `thrifty` says whether it
+    /// was sent to a quorum only.
     pub(super) fn record(&mut self, index: Index, thrifty: bool, span: Span) {
         let is_measured = index.0 % PERIOD < 2 * BLOCK && index.0 % BLOCK >= BLOCK / 2;
         if !is_measured {
@@ -80,7 +80,7 @@ impl AdaptiveThrifty {
         }
     }
 
-    /// A batch had to be sent to every member, because the quorum took too long.
+    /// Records that a batch had to be sent to every member, because the quorum took too long.
     pub(super) fn was_late(&mut self) {
         *self = Self { baseline: self.baseline, ..Self::default() };
     }
@@ -101,12 +101,12 @@ impl AdaptiveThrifty {
 mod tests {
     use super::*;
 
-    /// Simulates `periods` periods. A batch takes 500 us if every member is asked, and `quorum_only` us if only a
-    /// quorum is asked.
-    fn lead(mode: &mut AdaptiveThrifty, periods: u64, quorum_only: u64) {
+    /// Simulates `periods` periods. A batch takes 500 us if it is sent to all members, and `quorum_only` us if it
+    /// is sent to a quorum only.
+    fn simulate(mode: &mut AdaptiveThrifty, periods: u64, quorum_only: u64) {
         for index in (1..=periods * PERIOD).map(Index) {
             let thrifty = mode.applies(index);
-            // An occasional pause of the whole machine, whichever members are asked.
+            // An occasional pause of the whole machine, regardless of the mode.
             let pause = if index.0 % 97 == 0 { 10_000 } else { 0 };
             mode.record(index, thrifty, Span::micros(pause + if thrifty { quorum_only } else { 500 }));
         }
@@ -115,22 +115,23 @@ mod tests {
     #[test]
     fn faster_mode_is_used_except_in_trials() {
         let mut mode = AdaptiveThrifty::default();
-        let share = |mode: &AdaptiveThrifty| (0..PERIOD).filter(|index| mode.applies(Index(*index))).count() as u64;
-        assert_eq!(share(&mode), BLOCK);
-        lead(&mut mode, 20, 480);
-        assert_eq!(share(&mode), BLOCK, "the difference is too small");
-        lead(&mut mode, 40, 400);
-        assert_eq!(share(&mode), PERIOD - BLOCK);
-        lead(&mut mode, 40, 490);
-        assert_eq!(share(&mode), PERIOD - BLOCK, "too small for the way back too");
-        lead(&mut mode, 40, 600);
-        assert_eq!(share(&mode), BLOCK);
-        lead(&mut mode, 40, 400);
+        let thrifty_count =
+            |mode: &AdaptiveThrifty| (0..PERIOD).filter(|index| mode.applies(Index(*index))).count() as u64;
+        assert_eq!(thrifty_count(&mode), BLOCK);
+        simulate(&mut mode, 20, 480);
+        assert_eq!(thrifty_count(&mode), BLOCK, "the difference is too small");
+        simulate(&mut mode, 40, 400);
+        assert_eq!(thrifty_count(&mode), PERIOD - BLOCK);
+        simulate(&mut mode, 40, 490);
+        assert_eq!(thrifty_count(&mode), PERIOD - BLOCK, "the difference is also too small to switch back");
+        simulate(&mut mode, 40, 600);
+        assert_eq!(thrifty_count(&mode), BLOCK);
+        simulate(&mut mode, 40, 400);
         mode.was_late();
-        assert_eq!(share(&mode), BLOCK);
-        lead(&mut mode, 7, 400);
-        assert_eq!(share(&mode), BLOCK, "trust takes as long as at first");
-        lead(&mut mode, 2, 400);
-        assert_eq!(share(&mode), PERIOD - BLOCK);
+        assert_eq!(thrifty_count(&mode), BLOCK);
+        simulate(&mut mode, 7, 400);
+        assert_eq!(thrifty_count(&mode), BLOCK, "enabling thrifty mode again takes as long as the first time");
+        simulate(&mut mode, 2, 400);
+        assert_eq!(thrifty_count(&mode), PERIOD - BLOCK);
     }
 }

@@ -3,12 +3,13 @@
 //!
 //! - *Flow control.* Commands leave within a [send window](crate::send_window). So under overload they wait here,
 //!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
-//! - *Admission by delay.* A command is refused if the queue ahead of it needs more than half of its remaining time, or
-//!   more than [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its time is refused
-//!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
-//! - *Urgent commands* keep sessions and leases alive. They leave first and outside the window, within a share for each
-//!   connection and a share of the window. Beyond their connection's share they are ordinary commands. A few small
-//!   commands bypass the queue too, so that a flood of large values does not keep a client from taking a lock.
+//! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
+//!   [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused too, so
+//!   that its client gets the refusal in time, and no capacity goes to clients that have timed out.
+//! - *Urgent commands* keep sessions and leases alive. They leave first and do not use up the window. Their bytes
+//!   in flight are limited in proportion to the window, and each connection has a share of queued urgent bytes, beyond
+//!   which its commands count as ordinary. A few small commands bypass the queue too, so that a flood of large values
+//!   does not keep a client from taking a lock.
 //!
 //! # Why it is safe
 //! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
@@ -41,7 +42,7 @@ const WINDOW_MAX: u64 = 8 << 20;
 /// Upper bound on the send window's target delay, which is otherwise a quarter of the election timeout. It is bounded
 /// because a lease refresh waits behind the commands in the send window.
 const TARGET_MAX: Span = Span::millis(125);
-/// The longest expected delay in the queue, in election timeouts.
+/// The longest expected queueing delay at which a command is still admitted, in election timeouts.
 const DELAY_MAX: u64 = 4;
 /// Once a connection has this many bytes of urgent commands queued, its further commands count as ordinary.
 const URGENT_SHARE: usize = 16 << 10;
@@ -88,7 +89,7 @@ impl Waiter {
         }
     }
 
-    /// The follower, the message and the position in which the command was forwarded.
+    /// For a forwarded command: the follower, its `Forward` message, and the command's position in that message.
     pub(super) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
         match *self {
             Waiter::Forwarder { node, nonce, position, .. } => Some((node, nonce, position)),
@@ -133,7 +134,7 @@ impl Request {
 pub(super) struct Queued {
     pub(super) request: Request,
     arrived: Time,
-    /// The queue number. It increases from the front of each queue to the back.
+    /// The command's queue number, assigned on arrival. Numbers increase from the front of each queue to the back.
     number: u64,
     /// The connection whose share of urgent bytes this command counts against.
     share: Option<ConnectionId>,
@@ -220,7 +221,7 @@ pub(super) struct Backlog {
     last_number: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
-    /// The pending registrations of this node's clients. Each retry would open another session.
+    /// The pending registrations of this node's clients. Without this record, each retry would open another session.
     registrations: BTreeSet<(ConnectionId, RequestKey)>,
     /// Until this time the queue counts as congested even if it has drained, because refused commands are retried
     /// together.
@@ -351,7 +352,7 @@ impl Backlog {
     /// How long the client should wait before it retries this request; `None` if the queue has room for it now.
     #[inline]
     fn overload_delay(&self, now: Time, options: &Options, others: usize, request: &Request) -> Option<Span> {
-        // Ordinary commands cannot take the room of urgent ones.
+        // Urgent commands have their own limits, so ordinary ones cannot crowd them out.
         let is_full = match request.is_urgent {
             true => self.urgent.len() >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX + QUEUE_BYTES_MAX / 16,
             false => self.len() + others >= options.queue_max || self.bytes >= QUEUE_BYTES_MAX,
@@ -361,7 +362,7 @@ impl Backlog {
             return is_full.then_some(Span::ZERO);
         }
         let (longest, bound) = (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
-        // Without a measured rate, the last delay is the best guess at the next one.
+        // Without a measured rate, the oldest command's wait so far is the best estimate of the delay.
         let waited = now.since(self.ordinary[0].arrived);
         let ahead = self.window.time_for((self.bytes + request.size()) as u64);
         let delay = ahead.filter(|_| waited <= longest.times(2)).unwrap_or(waited);
@@ -470,7 +471,7 @@ impl Backlog {
         }
     }
 
-    /// Forgets a command that has left the queue, because its client gets an answer or is gone.
+    /// Forgets a command that has left the queue, once its client is answered or has disconnected.
     #[inline]
     pub(super) fn finish(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {

@@ -1,6 +1,6 @@
 //! Adaptive batching delay: how long a leader holds a batch open for more requests.
 //!
-//! Clients that were answered together send their next requests together, but these arrive one by one. A batch cut at
+//! Clients that were answered together send their next requests together, but they arrive one by one. A batch closed at
 //! the first arrival takes one request and makes the others wait until it is durable. Then every other batch, with all
 //! its messages and a sync on every disk, would carry a handful of requests. So a leader waits a moment for the missing
 //! requests.
@@ -19,9 +19,9 @@ use crate::time::{Span, Time};
 const DELAY_MAX: Span = Span::millis(1);
 /// An active client sends its next request within this time.
 const THINK_TIME_MAX: Span = Span::millis(10);
-/// The peak number of concurrent requests is remembered for the current and the previous period of this many batches.
-const PERIOD: usize = 16;
-/// Weight of the running average against one new measurement.
+/// The length of a period, in batches. Peak concurrency is remembered for the current and the previous period.
+const BATCHES_PER_PERIOD: usize = 16;
+/// Weight of the old running average; a new measurement has weight 1.
 const AVERAGE_WEIGHT: u64 = 7;
 
 /// Recent concurrency, and recent time from proposal to execution.
@@ -49,7 +49,7 @@ impl BatchDelay {
     /// A batch is proposed.
     pub(super) fn proposed(&mut self) {
         self.batches += 1;
-        if self.batches == PERIOD {
+        if self.batches == BATCHES_PER_PERIOD {
             (self.peaks, self.batches) = ([self.peaks[1], 0], 0);
         }
     }
@@ -73,9 +73,9 @@ mod tests {
     use super::*;
 
     /// The state after batches of the given sizes. Each took 600 us, and all its requests were in progress at once.
-    fn after(batches: &[usize]) -> BatchDelay {
+    fn after_batches(sizes: &[usize]) -> BatchDelay {
         let mut batch_delay = BatchDelay::default();
-        for in_flight in batches {
+        for in_flight in sizes {
             batch_delay.arrived(Time::ZERO, *in_flight);
             batch_delay.proposed();
             batch_delay.executed(Time::ZERO, Span::micros(600));
@@ -85,37 +85,37 @@ mod tests {
 
     #[test]
     fn single_client_has_no_delay() {
-        assert_eq!(after(&[1; 100]).delay(1), Span::ZERO);
+        assert_eq!(after_batches(&[1; 100]).delay(1), Span::ZERO);
     }
 
     #[test]
     fn delay_is_half_the_batch_latency() {
-        let batch_delay = after(&[8; 100]);
+        let batch_delay = after_batches(&[8; 100]);
         assert_eq!(batch_delay.delay(8), Span::ZERO);
         assert!(batch_delay.delay(7) > Span::micros(295) && batch_delay.delay(7) <= Span::micros(300));
     }
 
     #[test]
     fn delay_is_capped_at_one_millisecond() {
-        let mut batch_delay = after(&[8; 100]);
+        let mut batch_delay = after_batches(&[8; 100]);
         (0..100).for_each(|_| batch_delay.executed(Time::ZERO, Span::millis(80)));
         assert_eq!(batch_delay.delay(1), DELAY_MAX);
     }
 
     #[test]
     fn peak_concurrency_expires() {
-        let (mut batch_delay, mut batches) = (after(&[64; 100]), 0);
+        let (mut batch_delay, mut batches) = (after_batches(&[64; 100]), 0);
         while batch_delay.delay(1) > Span::ZERO {
             batch_delay.arrived(Time::ZERO, 1);
             batch_delay.proposed();
             batches += 1;
         }
-        assert!((PERIOD..=2 * PERIOD).contains(&batches), "{batches}");
+        assert!((BATCHES_PER_PERIOD..=2 * BATCHES_PER_PERIOD).contains(&batches), "{batches}");
     }
 
     #[test]
     fn idle_period_resets_peak_concurrency() {
-        let mut batch_delay = after(&[64; 100]);
+        let mut batch_delay = after_batches(&[64; 100]);
         batch_delay.arrived(Time::ZERO + THINK_TIME_MAX, 1);
         assert!(batch_delay.delay(1) > Span::ZERO);
         batch_delay.arrived(Time::ZERO + THINK_TIME_MAX + Span::nanos(1), 1);

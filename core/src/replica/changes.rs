@@ -6,11 +6,11 @@
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
 //! A follower that [forwards](super::forwarding) a client's writes also forwards its changes. The leader checks them
 //! like the changes that its own clients request.
-//! - *Duplicates.* The message names a view, and its leader takes each message once, by its nonce. Only that first copy
-//!   is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
-//! - *Loss, or another leader.* Without an answer in two election timeouts, or when it learns of another view, the
-//!   follower reports that the outcome is unknown. It never sends the message again.
-//! - *Delay.* A change names its epoch, so a delayed change has no effect once another change has been made.
+//! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
+//!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
+//! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,
+//!   it reports that the outcome is unknown. It never sends the message again.
+//! - *Delay.* A change carries its epoch, so a delayed change has no effect once another change has been made.
 
 use super::{Replica, Role, leader::Leader, transfer::respond, turn::Turn};
 use crate::{
@@ -67,7 +67,7 @@ impl Replica {
         respond(turn, client, result);
     }
 
-    /// Handles a forwarded change. It is ignored if this node does not lead the view it names, or if it is a duplicate.
+    /// Handles a forwarded change. It is ignored if it is a duplicate or this node does not lead the request's view.
     pub(super) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
         let latest = match &mut self.role {
@@ -199,7 +199,7 @@ impl Replica {
         }
     }
 
-    /// Whether a learner is waiting to become a voter, and has everything that was committed one or two election
+    /// Whether a learner is waiting to become a voter, and has all entries that were committed one or two election
     /// timeouts ago.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
         let recent = now - self.options.election_timeout;

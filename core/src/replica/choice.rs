@@ -11,8 +11,8 @@
 //!    accepted there. If M contains a phase 2 quorum, something above u may be chosen without any answer showing it:
 //!    wait. Otherwise nothing above u is chosen or ever will be, because every other member has promised. Propose u's
 //!    batch: any batch chosen in u or below equals it, by induction over the views between. Propose a no-op only if no
-//!    view accepted anything and no member has compacted k away. Compacted means committed: if nothing was accepted by
-//!    the others, or M contains a phase 2 quorum, only a snapshot has the result.
+//!    view accepted anything and no member has compacted k away. If a member has compacted k, then k is committed. If
+//!    the others then report no acceptance, or M contains a phase 2 quorum, only a snapshot has the result.
 //!
 //! If k was known to be chosen when the candidacy began, u's batch is not only safe to propose, it is the chosen one.
 //! Proof: by then some phase 2 quorum A had durably accepted a batch b at k in one view v.
@@ -22,19 +22,19 @@
 //!   identify everything it lost. So it reports an acceptance in v or above, or an unknown not above u. Hence u is at
 //!   least v, and from v on every view proposes b at k.
 //!
-//! Nothing in this proof needs phase 1 quorums to intersect each other. It does need k to be known as chosen *before*
+//! This proof does not require phase 1 quorums to intersect each other. It does need k to be known as chosen *before*
 //! the candidacy: otherwise A might have accepted above the candidate's view *after* some of its members had promised.
 //! The case matters because members that have compacted k away no longer vote for it.
 //!
-//! Answers may be of different ages. A promise binds from the moment it is answered, so an answer stays complete for
+//! Answers may be of different ages. A promise is binding as soon as it is given, so an answer stays complete for
 //! all lower views, and a later answer that reports an index as committed only confirms the decision.
 //!
 //! # Omitted batches
-//! A promise may name a batch by its digest. The rule needs only views and digests, so the decision is the same. The
-//! candidate then fetches the one batch that was decided, unless it has it ([`super::omitted`]).
+//! A promise may carry only a batch's digest. The rule needs only views and digests, so the decision is the same. The
+//! candidate then fetches the one batch that was decided, if it lacks that batch ([`super::omitted`]).
 //!
 //! # Disks that ignore syncs
-//! A disk that reports syncs which it does not perform may forget an acceptance, and nothing reveals it. The cluster
+//! A disk that acknowledges syncs without performing them may forget an acceptance, and nothing reveals it. The cluster
 //! survives that if every phase 1 quorum and every phase 2 quorum also share a member with an honest disk. But the
 //! proof needs what that member has accepted, and it may have compacted k away. Members therefore report the digests of
 //! the last batches that they have compacted since their start. If such a digest is known, only a batch with that
@@ -92,7 +92,7 @@ impl Decision {
 }
 
 /// Decides index `k` from the complete answers. Everything up to `known` was chosen before `Prepare` was sent.
-/// `fetched` is a batch fetched for `k`, which an answer may have named only by its digest.
+/// `fetched` is a batch fetched for `k`, because an answer may carry only the digest.
 pub fn decide(
     k: Index,
     quorums: &QuorumSystem,

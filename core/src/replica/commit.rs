@@ -5,9 +5,9 @@
 //!   at k. With an older acceptance, or none, it only knows that k is chosen, and fetches the batch (H2); or
 //! - k <= the commit index in a message of view v, and its own accepted view at k *equals* v: in one view an index has
 //!   one batch. Otherwise it fetches k; or
-//! - with *implicit commit*, the same for k <= j - W and an `Accept` of index j in view v, which then carries no commit
-//!   index. Its leader proposed j only after everything up to j - W was committed, including the recovered range (H9);
-//!   or
+//! - with *implicit commit*, it receives an `Accept` of index j in view v, k <= j - W (the window size), and its own
+//!   accepted view at k equals v. Such an `Accept` carries no commit index. Its leader proposed j only after everything
+//!   up to j - W was committed, including the recovered range (H9); or
 //! - a peer sends k as committed, or in a snapshot. That overrides every acceptance and is never overwritten (H5).
 //!
 //! A leader advertises a commit index only for indexes known in its view to be committed, and advertises none before
@@ -53,7 +53,7 @@ pub(super) struct CommitTracker {
     /// Ring distance of the last member that returned no entries. Reset to zero when a fetch advances the commit index.
     /// See [`Replica::neighbour`].
     ring_position: u8,
-    /// Members that are not asked first: they did not answer, or took long to report that they have nothing.
+    /// Members that are not asked first: they did not answer, or were slow to report that they have nothing.
     silent: NodeSet,
     /// When the first member was added to `silent`.
     silent_since: Time,
@@ -126,7 +126,7 @@ impl CommitTracker {
         self.fetch.take_if(|fetch| fetch.peer == peer);
     }
 
-    /// The members that are not asked first. After a while they are tried again.
+    /// The members that are skipped as silent. After a while they are tried again.
     fn silent_at(&mut self, now: Time, election_timeout: Span) -> NodeSet {
         if now.since(self.silent_since) >= election_timeout.times(SILENT_TIMEOUTS) {
             self.silent = NodeSet::EMPTY;
@@ -164,7 +164,7 @@ impl Replica {
         }
     }
 
-    /// Does the work that a higher commit index may have enabled.
+    /// Does the work that was waiting for the commit index to advance.
     pub(super) fn after_commit(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
         if let Role::Leader(leader) = &mut self.role {
@@ -217,7 +217,7 @@ impl Replica {
     }
 
     /// Advances the commit index from an `Accept` or `Delegate`. The message carries a commit index, and its own index
-    /// implies that everything a window below it is committed.
+    /// implies that everything at least one window below it is committed.
     pub(super) fn learn_from_accept(&mut self, turn: &mut Turn, view: View, index: Index, commit_index: Index) {
         let implied = Index(index.0.saturating_sub(self.configuration.window()));
         if self.configuration.implicit_commit() && implied > commit_index {
@@ -305,7 +305,7 @@ impl Replica {
     }
 
     /// The next member to ask, in a ring of the reachable members that starts before this one and goes backwards.
-    /// Members that did not answer, or took long to report that they have nothing, are skipped for a while, or until a
+    /// Members that did not answer, or were slow to report that they have nothing, are skipped for a while, or until a
     /// whole round has found nothing; the next round includes them.
     ///
     /// In thrifty mode all members that the leader leaves out lack the same batches. If they all fetched from the
@@ -328,8 +328,8 @@ impl Replica {
         self.commits.ring_position = ring_step(self.me, node);
     }
 
-    /// Skips `node` for [`SILENT_TIMEOUTS`] election timeouts. Otherwise the missing batches pile up during each wait,
-    /// and the answer then overloads the link of the member that has them.
+    /// Skips `node` for [`SILENT_TIMEOUTS`] election timeouts. Otherwise the missing batches pile up during each
+    /// wait for `node`, and sending them all at once then overloads the link of the member that has them.
     fn mark_silent(&mut self, node: NodeId, now: Time) {
         if self.commits.silent == NodeSet::EMPTY {
             self.commits.silent_since = now;
@@ -485,7 +485,7 @@ impl Replica {
     }
 }
 
-/// Distance from `node` up to `me` in the ring of ids.
+/// The number of steps from `node` forward to `me` in the ring of ids.
 pub(super) fn ring_step(me: NodeId, node: NodeId) -> u8 {
     (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
 }

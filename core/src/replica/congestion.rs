@@ -4,10 +4,10 @@
 //! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
 //! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica repeats no
 //! request with a large answer. It sends a `Probe` instead. The `ProbeAck` travels in the bulk lane, behind every batch
-//! and every answer that the peer has sent before. Only an answer that has not arrived by then is lost.
+//! and every answer that the peer has sent before. An answer counts as lost only if it has not arrived by then.
 //!
 //! A heartbeat overtakes batches, so a follower may hear that a batch is committed while the batch is in flight. The
-//! same probe tells which batches to fetch.
+//! same probe shows which batches are lost and must be fetched.
 //!
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
@@ -37,7 +37,7 @@ pub(super) struct BulkTransfer {
     probed: Option<Time>,
     /// Answers to requests that were sent before this time have either arrived or been lost.
     drained: Time,
-    /// The batches up to this index have arrived, or are lost.
+    /// The batches up to this index have either arrived or been lost.
     delivered: Index,
 }
 

@@ -1,8 +1,8 @@
 //! Delegation of phase 2: another replica runs it for the leader (`Delegate`). This module also chooses which peers are
 //! asked first.
 //!
-//! The leader proposes one batch for each (view, index). Running phase 2 means to send the batch to the acceptors and
-//! to count their answers. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
+//! The leader proposes one batch for each (view, index). Running phase 2 means sending the batch to the acceptors and
+//! counting their answers. The leader does that itself, or leaves it to one of k delegates in rotation, or to the
 //! follower that forwarded the requests. With a delegate, the batch leaves the leader only once, so the leader's
 //! outgoing traffic does not grow with the cluster.
 //!
@@ -42,7 +42,7 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// A member that acknowledged none of this many heartbeats in a row is not asked first.
+/// A member that has missed this many heartbeats in a row is not asked first.
 const HEALTHY_BEATS: u64 = 4;
 
 /// The content of a `Delegate` message.
@@ -157,9 +157,9 @@ impl Replica {
         is_recent(leader.since) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.at))
     }
 
-    // ---- Leader and delegate: when a proposal is late.
+    // ---- Leader and delegate: late proposals.
 
-    /// Schedules a check for the time when a proposal sent now would be late.
+    /// Schedules a check for the moment at which a proposal sent now becomes overdue.
     pub(super) fn arm_overdue_timer(&mut self, now: Time) {
         let due = now + self.latency().retry_timeout(&self.options);
         self.timers[Timer::Overdue] = self.timers[Timer::Overdue].min(due);
@@ -315,8 +315,8 @@ impl Replica {
         let (view, me, others) = (self.promised, self.me, self.others());
         let known = self.commits.commit_index_of(view).max(self.log.commit_index());
         let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
-        // Drop finished proposals. The leader already knows every batch up to its own commit index, and it can learn
-        // about the batches that are committed here without this delegate.
+        // Drop finished proposals. The leader already knows every batch up to its own commit index, and it does not
+        // need this delegate to learn about the batches that are committed here.
         running.retain(|index, running| {
             let held = log.at(*index).accepted.as_ref();
             *index > known && held.is_some_and(|(_, batch)| batch.digest() == running.digest)

@@ -6,7 +6,7 @@
 //! index, and sends the newest with its heartbeat acknowledgements. The leader compares it with its own hash at that
 //! index.
 //!
-//! Two hashes do not show which replica is wrong. A majority of the members shows it, regardless of the quorum system.
+//! Two hashes do not show which replica is wrong. A majority of the members decides, regardless of the quorum system.
 //! A replica that contradicts the leader and a majority gets `Diverged`, checks its own checkpoint, and stops. A member
 //! counts toward that majority only if it agreed at that index or a later one, because it may have been damaged since
 //! an earlier index. A leader that can no longer have a majority on its side stops itself. With two members every
@@ -23,11 +23,11 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 /// The state hash is recorded at every index that is a multiple of this.
 pub const CHECKPOINT_EVERY: u64 = 64;
-/// Maximum number of checkpoints kept. A follower that is further behind or ahead than they reach is not compared until
+/// Maximum number of checkpoints kept. A follower that is behind or ahead by more than they cover is not compared until
 /// the gap has closed.
 const CHECKPOINTS_MAX: usize = 128;
 
-/// Checkpoints of this replica, and at a leader the results of the comparison.
+/// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Checkpoints {
     /// The latest checkpoints of this replica, in ascending order. Each is an index and the state hash after that

@@ -10,24 +10,24 @@
 //! 1. *The boundary.* If the change is at index i, then b = i + W - 1. A leader proposes nothing beyond its window, and
 //!    nothing above a boundary that it knows. To propose b + 1, it would have to know that i is committed, and so it
 //!    knows b. Therefore no leader of the old epoch proposes anything above b, however outdated it is.
-//! 2. *Entering* takes three steps, each durable before the next one begins: all entries up to b, or a snapshot of
+//! 2. *Entering* takes three writes, each durable before the next one begins: all entries up to b, or a snapshot of
 //!    them; a record that they are committed; the identity, with the new epoch and a promise of one of its views.
-//!    Meanwhile the replica answers the old epoch until the last step begins, and no epoch during that step.
-//!    Afterwards it rejects the old epoch. So a replica that rejects an epoch can serve all of it, as committed.
+//!    The replica takes part in the old epoch until the last step begins, and in no epoch during that step. Afterwards
+//!    it rejects the old epoch. So a replica that rejects an epoch can serve all entries of that epoch as committed.
 //! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier one is rejected like any
 //!    message of an old view. A message of a later epoch is not processed. It only proves that everything up to b is
 //!    committed, and the receiver fetches that. The latest `Prepare` is kept until the receiver has entered, because
 //!    the new epoch waits for its promise.
-//! 4. *The leader* broadcasts the commit index as soon as that reaches b, so that all enter together. It enters
+//! 4. *The leader* broadcasts the commit index as soon as it reaches b, so that all members enter together. It enters
 //!    with a promise of its own first view, and asks for promises at once, without a pre-vote.
-//! 5. *Reads.* When the commit index of a replica reaches a boundary, every confirmation of a read ends, and all reads
+//! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
 //!    that are not answered yet are confirmed again in the next epoch. Leases end with their epoch, both those held and
 //!    those granted.
-//! 6. *Disks.* An epoch names its members and the one disk that votes for each, and a disk votes only in an epoch that
-//!    names it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That disk
+//! 6. *Disks.* An epoch lists its members and the one disk that votes for each, and a disk votes only in an epoch that
+//!    lists it. A change gives a vote to a disk that has joined, as a new member or in place of a lost disk. That disk
 //!    enters like every other member, holding everything before the epoch. [`super::links`] says why its votes are not
 //!    mistaken for those of an earlier disk with its id. A leader without a vote in the next epoch steps down.
-//! 7. *Leaving.* A disk that has lost its vote stops when the new voters can do without it: see [`super::learners`].
+//! 7. *Leaving.* A disk that has lost its vote stops when the new voters no longer need it: see [`super::learners`].
 //!
 //! # Why it is safe
 //! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log up to there. Only
@@ -35,12 +35,13 @@
 //!   an index of an earlier epoch: it starts above its commit index, and a replica that has lost an older entry fetches
 //!   that before it campaigns.
 //! - *A new disk* has forgotten what the lost disk accepted and promised. Both only matter in the old epoch, in which
-//!   the new disk does not vote. There the lost disk counts as silent for ever, which quorums allow for.
-//! - *Crashes*: the identity alone says in which epoch a disk votes. A crash before it is durable leaves the disk in
-//!   the old epoch, where it enters again: nothing was promised in the new one. If power fails everywhere after that,
-//!   the second step tells the members that b is committed, although none may vote on it any more.
-//! - *Late, repeated and reordered messages* are of an earlier epoch, or of the same one, where the other rules apply.
-//! - *Other views at the same time*: a leader of the old epoch continues until it learns of the new one. Its proposals
+//!   the new disk does not vote. There the lost disk counts as permanently silent, which quorums tolerate.
+//! - *Crashes*: the identity alone determines in which epoch a disk votes. A crash before it is durable leaves the disk
+//!   in the old epoch, and it repeats the steps: nothing was promised in the new one. If power fails everywhere after
+//!   the identity is durable, the record of the second step shows that b is committed, although no member may vote on
+//!   b any more.
+//! - *Late, repeated and reordered messages* belong to an earlier epoch, or to this one, where the usual rules apply.
+//! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. Its proposals
 //!   are not above b, and those up to b are committed already, so it can only propose the same batches.
 //! - *Reads at the old leader*: without delegates it is the first to know that b is committed, and stops answering
 //!   reads. With delegates, a read waits for the last proposed index. That is b if the new epoch is active, and there
@@ -70,7 +71,7 @@ use crate::{
     time::Time,
 };
 
-/// Number of low bits of a request number. The bits above them hold the epoch.
+/// Width of the counter in a request number, in bits. The bits above it hold the epoch.
 const REQUEST_NUMBER_BITS: u32 = 40;
 
 /// A replica's progress from its epoch to the next one.
@@ -249,7 +250,7 @@ impl Replica {
 
     // ---- Messages of later epochs.
 
-    /// Whether a message must wait, because this replica has not entered the epoch that it names.
+    /// Whether a message must wait, because this replica has not entered the message's epoch yet.
     #[inline]
     pub(super) fn is_ahead(&self, message: &PeerMessage) -> bool {
         // Committed entries are valid in every epoch.

@@ -8,15 +8,15 @@
 //! member, and a user of HTTP need not know which member leads. The option decides only whether an arriving command is
 //! refused or forwarded. Everything after that is the same, and equally safe.
 //!
-//! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader builds no
-//! hidden queue in which requests time out. Urgent commands travel in messages of their own, which overtake the others.
+//! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader creates no
+//! hidden queue in which requests time out. Urgent commands travel in separate messages, which overtake the others.
 //!
 //! # Why clients get correct outcomes
-//! A `Forward` names a view, and the leader of that view processes each `Forward` at most once. So a command that this
+//! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this
 //! leader refuses for overload is *not done*: no other copy of the message can queue it.
 //!
 //! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). That happens
-//! when the leader does not take the message, when no index is reported or nothing is executed there in time, when this
+//! when the leader rejects the message, when reporting or executing the command's index takes too long, when this
 //! replica learns of another view, or when a different batch is executed at the reported index. A client that retries
 //! learns the result of its request: sessions remember it, and a command that was queued twice is executed once.
 
@@ -39,7 +39,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 /// Maximum number of commands in one message, so that their timeouts fit into its header.
 const COMMANDS_MAX: usize = 1 << 16;
-/// Maximum number of refusals for overload that share one answer.
+/// How many of the latest outputs are searched for an answer into which a refusal can be merged.
 const REFUSALS_MERGED: usize = 64;
 
 /// Commands of this replica's clients, on their way to the leader.
@@ -184,12 +184,12 @@ impl Replica {
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let is_voter = self.is_running() && self.links.votes();
         let leader = self.following.filter(|leader| *leader != self.me && is_voter);
-        // A client may have suggested the pre-vote, so a pre-candidate's leader may still be alive.
+        // A client's hint may have triggered the pre-vote, so a pre-candidate's leader may still be alive.
         let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
         leader.filter(|leader| self.links.is_verified(*leader))
     }
 
-    /// Queues a command for the leader. Returns the request if this replica does not forward.
+    /// Queues a command for the leader. Hands the request back if this replica does not forward it.
     pub(super) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
         let forwards = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
         if !forwards || self.forwards_to().is_none() {
@@ -346,8 +346,8 @@ impl Replica {
 
     // ---- The leader.
 
-    /// Submits the commands that a follower has forwarded. They are refused if this node does not lead the view they
-    /// name, or if the message is a duplicate.
+    /// Submits the commands that a follower has forwarded. They are refused if this node does not lead the message's
+    /// view, or if the message is a duplicate.
     pub(super) fn forward_received(
         &mut self,
         turn: &mut Turn,
@@ -380,8 +380,8 @@ impl Replica {
     }
 }
 
-/// Tells each follower that forwarded commands of this batch their index and position. `waiters` has one entry for each
-/// command, starting at position `at`.
+/// Reports the index and position of each forwarded command in this batch to the follower that sent it. `waiters` has
+/// one entry for each command, starting at position `at`.
 #[inline]
 pub(super) fn report_positions<'a>(
     turn: &mut Turn,

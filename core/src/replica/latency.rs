@@ -1,28 +1,28 @@
 //! Latency tracking of peers: which members are fast, and when a batch counts as late.
 //!
 //! A leader that asks only a quorum, or uses delegates, should pick the fast members. Heartbeats measure all members
-//! alike at no extra cost: they go to every member, and each acknowledgement names its heartbeat. So a slow member that
-//! is left out is still measured, and is used again once it has recovered.
+//! alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a slow member
+//! that is left out is still measured, and is used again once it has recovered.
 //!
 //! - *Round trip*: the estimate rises at once to a slower answer, and falls by an eighth with each faster one. So a
 //!   member that was slow a moment ago is not trusted after one good answer, and the choice of members does not flap.
 //!   For an unanswered heartbeat, the time since it was sent counts as the round trip, so a silent member is known to
 //!   be slow.
-//! - *Lag*: how many times slower a member is than the fastest one, as a power of two. Smaller differences, and those
-//!   below a small part of a heartbeat, count as none. A delay that hits all members alike, such as a pause of the
-//!   leader, favours none of them.
-//! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that was asked and was late comes
-//!   last for a while, and for twice as long each time that it is late again soon after. The next batch sent to it
+//! - *Lag*: how many times slower a member is than the fastest one, as a power of two. Differences below a factor of
+//!   two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike, such
+//!   as a pause of the leader, favours none of them.
+//! - *Suspicion* covers what heartbeats do not show, such as a slow disk. A member that answered a request late is
+//!   ranked last for a while. That period doubles each time it is late again soon after. The next batch sent to it
 //!   tests it again.
 //! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
-//!   batches, and between one and two heartbeats. A late batch is recorded with the time it has taken so far. If only
-//!   batches chosen in time were recorded, a cluster that became slower as a whole would find every batch late for
-//!   ever.
+//!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
+//!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently
+//!   consider every batch late.
 //!
 //! # Why it is safe
 //! This file does not decide whether a batch is chosen, which node leads, or what a read returns. It orders the members
 //! that are asked first. Acceptances count the same from every member, and a late batch goes to all others in the end.
-//! The state is volatile, ends with the view, and has one entry for each member.
+//! The state is volatile, is dropped when the view ends, and has one entry for each member.
 
 use super::retry_interval;
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// The lag of a suspected member, above every measured one.
+/// The lag of a suspected member. It exceeds every measured lag.
 pub(super) const SUSPECTED: u32 = u32::MAX;
 /// An estimate falls by `1 / DECAY` of its value with each faster answer.
 const DECAY: u64 = 8;
@@ -98,8 +98,8 @@ impl PeerLatency {
         let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
         let elapsed = member.unacked.map_or(Span::ZERO, |(_, at)| now.since(at));
         let noise = (options.heartbeat.0 / NOISE).max(1);
-        let own = member.round_trip.unwrap_or(Span::ZERO).max(elapsed).0.saturating_add(noise);
-        (own / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
+        let round_trip = member.round_trip.unwrap_or(Span::ZERO).max(elapsed).0.saturating_add(noise);
+        (round_trip / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
     }
 
     // ---- Suspicion.
@@ -107,16 +107,16 @@ impl PeerLatency {
     /// Records that `node` was late with a request.
     pub(super) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
         let member = self.members.entry(node).or_default();
-        let length = |doublings: u32| options.election_timeout.times(SUSPICION_TIMEOUTS << doublings);
+        let duration = |doublings: u32| options.election_timeout.times(SUSPICION_TIMEOUTS << doublings);
         let doublings = match member.suspicion {
             // The late request was sent before the suspicion began.
             Some(suspicion) if now < suspicion.until => return,
-            Some(Suspicion { until, doublings }) if now < until + length(doublings) => {
+            Some(Suspicion { until, doublings }) if now < until + duration(doublings) => {
                 (doublings + 1).min(DOUBLINGS_MAX)
             }
             _ => 0,
         };
-        member.suspicion = Some(Suspicion { until: now + length(doublings), doublings });
+        member.suspicion = Some(Suspicion { until: now + duration(doublings), doublings });
     }
 
     // ---- Retry timeout.
@@ -133,14 +133,14 @@ impl PeerLatency {
 
     /// How long a batch may take before other members are asked.
     pub(super) fn retry_timeout(&self, options: &Options) -> Span {
-        let longest = retry_interval(options);
-        self.batch_latency.map_or(longest, |batch_latency| batch_latency.times(2).clamp(options.heartbeat, longest))
+        let timeout_max = retry_interval(options);
+        self.batch_latency.map_or(timeout_max, |latency| latency.times(2).clamp(options.heartbeat, timeout_max))
     }
 }
 
-/// The estimate `known` after one more measurement.
-fn updated_estimate(known: Option<Span>, measured: Span) -> Span {
-    known.map_or(measured, |known| measured.max(Span(known.0 - known.0 / DECAY)))
+/// The estimate `previous` after one more measurement.
+fn updated_estimate(previous: Option<Span>, measured: Span) -> Span {
+    previous.map_or(measured, |previous| measured.max(Span(previous.0 - previous.0 / DECAY)))
 }
 
 #[cfg(test)]
@@ -154,13 +154,13 @@ mod tests {
         Time::ZERO + Span::millis(millis)
     }
 
-    /// Sends heartbeats every 200 ms, starting with number `first`. N1 answers after 20 ms, N2 after `other` ms.
-    fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, other: u64) {
+    /// Sends heartbeats every 200 ms, starting with number `first`. N1 answers after 20 ms, N2 after `n2_millis`.
+    fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, n2_millis: u64) {
         for round in first..first + rounds {
             let others = [N1, N2].into_iter().collect();
             latency.heartbeat_sent(others, round, at(200 * round));
             latency.heartbeat_acked(N1, round, at(200 * round + 20));
-            latency.heartbeat_acked(N2, round, at(200 * round + other));
+            latency.heartbeat_acked(N2, round, at(200 * round + n2_millis));
         }
     }
 

@@ -6,7 +6,7 @@
 //! does not start from a stamp that an earlier leader may have issued and lost, so no time is counted twice (H13).
 //! Because the steps are bounded, a leader that resumes after a suspension does not expire every session before clients
 //! can send a keep-alive. So log time may lag behind real time, and runs ahead of it only by the rate error of the
-//! clocks. A stamp also names its view and the index from which its time was counted, because the batch may be
+//! clocks. A stamp also records its view and the index from which its time was counted, because the batch may be
 //! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 
 use super::{
@@ -68,7 +68,7 @@ pub(super) struct Leader {
     /// with no-ops first.
     pub(super) gap_until: Index,
     pub(super) lease: LeaderLease,
-    /// Some replica needs everything up to here committed to complete the repair of its log.
+    /// Everything up to here must be committed so that some replica can complete the repair of its log.
     pub(super) fill_until: Index,
     /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
     /// commands.
@@ -129,7 +129,7 @@ impl Leader {
         }
     }
 
-    /// Samples the commit index, unless less than `least` has passed since the last sample.
+    /// Samples the commit index, unless the last sample is more recent than the interval `least`.
     pub(super) fn sample(&mut self, commit_index: Index, now: Time, least: Span) {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= least) {
@@ -137,7 +137,7 @@ impl Leader {
         }
     }
 
-    /// Records that `peer` has answered the proposal at `index`, so that no earlier batch is in flight to it.
+    /// Records that `peer` has answered the proposal at `index`, which means that no earlier batch is in flight to it.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
         if let Some(Inflights { window, .. }) = self.inflights.get_mut(&peer) {
@@ -175,7 +175,7 @@ impl Leader {
         }
     }
 
-    /// Whether to let queued requests gather. True while the last proposal is still being synced to this disk and the
+    /// Whether to hold back queued requests. True while the last proposal is still being synced to this disk and the
     /// peers have not chosen it without this disk. A batch proposed now would not be durable any sooner.
     pub(super) fn is_gathering(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());

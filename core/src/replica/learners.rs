@@ -16,9 +16,9 @@
 //! removed disk never reports that: its identity records the removal together with the epoch.
 //!
 //! # Why lost, late and repeated reports do no harm
-//! An epoch and a commit index stay true for ever. A report names its disk, so it is not mistaken for a report of
-//! another disk with the same id. A late report can only delay a change, or make a leader think that a learner has just
-//! responded.
+//! An epoch and a commit index remain valid once reported. A report identifies its disk, so it is not mistaken for a
+//! report of another disk with the same id. A late report can only delay a change, or make a leader think that a
+//! learner has just responded.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{

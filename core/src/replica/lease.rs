@@ -3,28 +3,28 @@
 //! [`Lease::clock_error_ppm`](crate::configuration::Lease).
 //!
 //! # The rules
-//! 1. A member that acknowledges a heartbeat promises no view of another node for the lease's duration. It counts by
+//! 1. A member that acknowledges a heartbeat promises no view of another node for the lease's duration, measured on
 //!    its own clock from when it received the heartbeat. In that time it answers no `Prepare`, supports no pre-vote,
 //!    and starts no candidacy.
 //! 2. A member that has just started may have acknowledged anything before, so it waits for the same duration after its
 //!    start.
 //! 3. A leader with an open window, whose heartbeat round was acknowledged by a phase 2 quorum including itself,
-//!    answers reads alone for [`Lease::relied_on`](crate::configuration::Lease::relied_on). It counts by its own clock
-//!    from when it *sent* the round. It notes an index, as for other leader reads, and the read waits until that index
-//!    is applied.
+//!    answers reads alone for [`Lease::relied_on`](crate::configuration::Lease::relied_on), measured on its own clock
+//!    from when it *sent* the round. It records a read index, as for other leader reads, and the read waits until that
+//!    index is applied.
 //! 4. A leader that transfers its leadership releases its leases, after it has stopped leading ([`super::transfer`]).
 //!
 //! # Why this is linearizable
 //! The clock is read once, after the read has arrived. **Claim**: while a lease of view v is valid, the members that
 //! have promised more than v contain no phase 1 quorum. So everything chosen by then was chosen in v or recovered by
-//! it, and is not above the index noted. With delegates that index is the highest one proposed, because delegates may
+//! it, and is not above the read index. With delegates that index is the highest one proposed, because delegates may
 //! know earlier that a batch is chosen. Waiting for the index to be applied makes the read later, not older.
 //!
 //! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. It intersects
 //! the phase 2 quorum that acknowledged the round. (Phase 1 quorums need not intersect each other, but each intersects
 //! every phase 2 quorum.) Take a member m of both, and its first promise above v. It acknowledged the round before that
-//! promise, or it would have refused to. If m is the leader of v, or promised a later view of that leader, then v is no
-//! longer led, and its lease is void. Otherwise rule 1 delayed m's promise:
+//! promise, because afterwards it would have refused. If m is the leader of v, or promised a later view of that leader,
+//! then v has no leader any more, and its lease is void. Otherwise rule 1 delayed m's promise:
 //! - m answered a `Prepare`, or started a candidacy itself. It cannot have learned of the view from that view's leader
 //!   (which a lease does not prevent): no node led a view above v yet, because that takes a phase 1 quorum.
 //! - m remembers only its last grant, but between the acknowledgement and the promise it acknowledged heartbeats of v
@@ -43,17 +43,17 @@
 //!   suspended. A suspended leader finds its lease expired. A read that is evaluated late, or whose reply leaves late,
 //!   still shows at least the state that it had to show when the lease covered it. A suspended follower counts from
 //!   when it read its clock, which is after the round was sent.
-//! - *Late, lost and repeated messages*: acknowledgements name view and round, and a round's time is the time of its
-//!   sending. A heartbeat received late or twice only binds the member for longer than necessary.
+//! - *Late, lost and repeated messages*: acknowledgements carry the view and the round, and a round is timed from when
+//!   it was sent. A heartbeat received late or twice only binds the member for longer than necessary.
 //! - *A leader that moves to a higher view* does not lead until a phase 1 quorum has promised the new view, and it
-//!   relies on nothing granted to the old one. Its followers may promise the new view, because their grants name the
+//!   relies on nothing granted to the old one. Its followers may promise the new view, because their grants are to the
 //!   same leader.
 //! - *A leader that installs a snapshot*, or is overtaken, steps down first. Reads that its lease has confirmed, and
-//!   that still wait for their index, are then refused with the others.
+//!   that still wait for their index, are then refused like all other reads.
 //! - *Quorum reads* ask a phase 1 quorum. They need no lease, and no lease hinders them. A quorum read that falls back
 //!   to a leader read checks the lease at that moment, not at its arrival.
 //! - *Clocks* have a limited resolution, and a driver makes each reading strictly later than the one before. So a
-//!   reading may be ahead of the clock, by less than a message takes.
+//!   reading may be ahead of the clock, by less than the transit time of a message.
 //!
 //! # What it costs
 //! After a leader dies, no other is elected before its lease is over, nor within a lease's duration after a member
@@ -68,7 +68,7 @@ use crate::{
 };
 use alloc::collections::VecDeque;
 
-/// Maximum number of heartbeat rounds that are tracked until they are acknowledged. Further rounds do not renew the
+/// Maximum number of unacknowledged heartbeat rounds that are tracked at one time. Further rounds do not renew the
 /// lease.
 const ROUNDS_MAX: usize = 64;
 
@@ -113,7 +113,7 @@ pub(super) struct LeaderLease {
 }
 
 impl LeaderLease {
-    /// A heartbeat round is sent.
+    /// Records that a heartbeat round is being sent.
     pub(super) fn heartbeat_sent(&mut self, round: u64, now: Time) {
         if self.rounds.len() < ROUNDS_MAX {
             self.rounds.push_back((round, now));

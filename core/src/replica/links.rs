@@ -2,34 +2,34 @@
 //!
 //! A disk is identified by its nonce, not by the node id written on it. An emptied or replaced directory with a known
 //! id has forgotten its promises and must not vote (H12). So every link starts with `Hello`, and all other messages are
-//! ignored until the peer's disk and incarnation are known to be right.
+//! ignored until the peer's disk and incarnation have been verified.
 //!
 //! # Bootstrapping
 //! The cluster id is a hash of the first configuration and of the disk nonces of all first members. Bootstrapping takes
 //! two steps, so that two sets of disks can never start under the same ids:
-//! 1. A member that knows the nonce of every member, or receives the complete list, makes cluster id and list durable.
+//! 1. A member that knows the nonce of every member, or receives the full list, persists the list and the cluster id.
 //! 2. A member is complete, and starts the protocol, once it has heard from *every* member that the same bootstrap is
 //!    durable there, or has heard from one complete member.
 //!
-//! A bootstrapped disk never joins another cluster. Completeness needs no record of its own: a promise above
-//! [`View::ZERO`] was made by a complete node, and a node without one has not voted yet.
+//! A bootstrapped disk never joins another cluster. Completeness need not be stored: only a complete node makes a
+//! promise above [`View::ZERO`], and a node without such a promise has not voted yet.
 //!
 //! # Disks without a vote
 //! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
-//! a change names. A disk of the same cluster without a vote is a *learner*: a new disk that has joined, under the id
+//! a change lists. A disk of the same cluster without a vote is a *learner*: a new disk that has joined, under the id
 //! of a lost disk or any other id, or a disk that was removed. A new disk knows the bootstrap, which an emptied
 //! directory does not. A learner follows the log and serves it ([`super::learners`]). A link belongs to the disk that
 //! sent `Hello` on it last, and its votes count only if that disk votes.
 //!
 //! # Why a vote cannot be mistaken for one of another disk
-//! - *Within an epoch* a member id means one disk. Other disks send no votes in that epoch, because each disk knows the
-//!   configuration of its own epoch, and enters an epoch only with the configuration that the log names.
-//! - *Across epochs* promises, acceptances and acknowledgements name their view, and so the epoch. Answers without a
-//!   view name their request. Requests are numbered by epoch, so no late answer to the old disk matches a request of
-//!   the new disk ([`Replica::rebase_request_numbers`]).
-//! - *Both ends* judge by their own epoch. If they differ, the one that is behind learns of a later view, and catches
-//!   up before it votes again.
-//! - *A late `Hello`* of the old disk may make a link seem to be that disk's. Then votes of the new disk are ignored
+//! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
+//!   configuration of its own epoch, and enters an epoch only with the configuration recorded in the log.
+//! - *Across epochs* promises, acceptances and acknowledgements carry their view, and so the epoch. Answers without a
+//!   view carry their request's number. That number includes the epoch, so no late answer to the old disk matches a
+//!   request of the new disk ([`Replica::rebase_request_numbers`]).
+//! - *Each end* of a link goes by its own epoch. If the epochs differ, the end that is behind learns of a later view,
+//!   and catches up before it votes again.
+//! - *A late `Hello`* of the old disk may make a link appear to belong to it. Then votes of the new disk are ignored
 //!   until the next handshake, and nothing is counted that was not sent.
 
 use super::{
@@ -89,7 +89,7 @@ struct Peer {
     seen: BTreeMap<DiskNonce, Incarnation>,
     /// When the peer last connected or fetched old entries.
     lagged: Time,
-    /// When the link to the voting disk last ended.
+    /// When the link to the voting disk last went down.
     left: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
@@ -202,7 +202,7 @@ impl Links {
         self.peer(peer).lagged
     }
 
-    /// When the link to the disk that votes under this id last ended.
+    /// When the link to the disk that votes under this id last went down.
     pub(super) fn left(&self, id: NodeId) -> Option<Time> {
         self.peer(id).left
     }
@@ -538,9 +538,9 @@ impl Replica {
         if (nonce, incarnation) != (self.links.nonce, self.incarnation) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
-        // A member of the same cluster knows this id with another disk or a later incarnation, so this node must not
-        // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a wrong
-        // setting.
+        // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
+        // vote. A stranger cannot stop a node that has bootstrapped. Before the bootstrap, any refusal means a
+        // misconfiguration.
         let is_outdated = match why {
             LinkRefusal::Incarnation => true,
             // If this disk has learned the bootstrap meanwhile, the refusal is outdated: it answers an earlier `Hello`.

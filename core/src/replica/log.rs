@@ -1,7 +1,7 @@
 //! The log in memory: for each index, the batch that this replica accepted and whether it is committed.
 //!
 //! Everything up to the *base* is in a snapshot and compacted away. [`Log::at`] returns a blank entry there, so a
-//! caller that needs to know that nothing was accepted compares with the base first.
+//! caller must compare an index with the base before it concludes that nothing was accepted there.
 //!
 //! Invariants:
 //! - base <= commit index (`commit_index`);
@@ -97,8 +97,8 @@ pub struct Log {
     compacted: VecDeque<Digest>,
     entries: VecDeque<LogEntry>,
     commit_index: Index,
-    /// The configurations that the log determines up to the commit index. They are unknown while the snapshot of the
-    /// state up to the base is lost.
+    /// The configurations that follow from the log up to the commit index. They are unknown while the snapshot that
+    /// covers the base is lost.
     history: ConfigurationHistory,
     unknown: u64,
     /// Bytes of all batches held now, and of all batches ever added.
@@ -113,7 +113,7 @@ static BLANK: LogEntry = LogEntry { accepted: None, committed: false, unknown: N
 pub struct Diverged(pub Index);
 
 impl Log {
-    /// An empty log after `base`, with the configurations determined up to there.
+    /// An empty log after `base`. `history` has the configurations up to `base`.
     pub fn above(base: Index, history: ConfigurationHistory) -> Self {
         let (first, entries, compacted) = (base.next(), VecDeque::new(), VecDeque::new());
         Self { first, compacted, entries, commit_index: base, history, unknown: 0, bytes: 0, grown: 0 }
@@ -143,7 +143,7 @@ impl Log {
         self.entries.is_empty()
     }
 
-    /// Removes entries up to `index`, at most `at_most` in one call. They must be committed and in a durable snapshot.
+    /// Removes entries up to `index`, limited to `at_most` per call. They must be committed and in a durable snapshot.
     pub fn compact(&mut self, index: Index, at_most: u64) {
         assert!(index <= self.commit_index, "only what is committed is compacted");
         let to = index.min(self.base().plus(at_most));
@@ -183,7 +183,7 @@ impl Log {
         self.history = history;
     }
 
-    /// The configurations that the log determines up to the commit index.
+    /// The configurations that follow from the log up to the commit index.
     pub fn history(&self) -> &ConfigurationHistory {
         &self.history
     }
@@ -418,14 +418,14 @@ mod tests {
         assert_eq!(check(&[1, 2, GAP_MAX + 2], 2, false), Ok(()));
         assert_eq!(check(&[1, 2, GAP_MAX + 3], 2, false), Err(LogGap(Index(2), Index(GAP_MAX + 3))));
         assert_eq!(check(&[GAP_MAX + 1], 0, false), Err(LogGap(Index(0), Index(GAP_MAX + 1))));
-        assert_eq!(check(&[1, 2], 3, false), Err(LogGap(Index(2), Index(3))), "a commit index above all that is held");
+        assert_eq!(check(&[1, 2], 3, false), Err(LogGap(Index(2), Index(3))), "commit index beyond the last entry");
         let far = GAP_MAX + LOST_MAX;
         assert_eq!(check(&[far, 2 * far], 3 * far, true), Ok(()));
         assert_eq!(check(&[far + 1], 0, true), Err(LogGap(Index(0), Index(far + 1))));
         assert_eq!(check(&[1], u64::MAX - 1, true), Err(LogGap(Index(1), Index(u64::MAX - 1))));
         let above =
             |base, held, commit_index| check_reach(Index(base), [Index(held)].into_iter(), Index(commit_index), false);
-        assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "a snapshot is as good as entries");
+        assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "the gap is measured from the base");
         assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
         // `within_reach` and `check_reach` must have the same limit.
         let mut log = Log::above(Index::ZERO, history());

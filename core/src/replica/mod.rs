@@ -2,14 +2,14 @@
 //!
 //! Ios is Multi-Paxos with numbered views (terms, in Raft), flexible quorums, and a window within which indexes are
 //! decided in any order. Phase 1 elects a leader, phase 2 stores a batch. `docs/protocol.md` describes the whole
-//! protocol, and lists the marks such as (H4) in comments. Each file holds one exchange of messages, both sides of it
-//! together:
+//! protocol, and lists the marks such as (H4) in comments. Each file implements both sides of one exchange of
+//! messages:
 //!
 //! | file | messages | purpose |
 //! | --- | --- | --- |
 //! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; bootstrap the cluster |
 //! | `view_change` | `PreVote`, `Prepare`, `Promise`, `Reject` | leader election: pre-vote and phase 1 |
-//! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches that promises name by digest |
+//! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches for which promises carry only a digest |
 //! | `admission`, `request_queue`, `proposing` | client requests | admit and batch commands, propose them within the window |
 //! | `forwarding` | `Forward`, `Forwarded` | pass commands from a follower's clients to the leader |
 //! | `replication` | `Accept`, `AcceptDigest`, `Missing`, `Accepted` | phase 2: store a batch at a phase 2 quorum |
@@ -25,7 +25,7 @@
 //! | `lease` | heartbeat acknowledgements | leader leases for reads |
 //! | `epochs` | the first message of a later epoch | changes of the configuration |
 //! | `changes` | an operator's request | the leader's checks before a change |
-//! | `learners` | `Standing` | disks without a vote: those that wait for one, and those that were removed |
+//! | `learners` | `Standing` | disks without a vote: new disks that wait to become voters, and removed disks |
 //!
 //! The other files send nothing: `leader` (a leader's state, and log time), `timers`, `choice` (what a new leader must
 //! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (of peers), `adaptive_thrifty` (is it
@@ -155,8 +155,8 @@ pub struct Replica {
     transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
-    /// Batches that promises named only by digest, and that this node has fetched as a candidate since it last heard
-    /// from a leader.
+    /// Batches that this node has fetched as a candidate, because promises carried only their digests. Cleared when
+    /// there is a leader.
     fetched: BTreeMap<Index, Batch>,
     /// Number of this node's candidacies that have timed out since it last heard from a leader.
     timeouts: u32,
@@ -182,7 +182,7 @@ enum Role {
 }
 
 impl Replica {
-    /// Builds a replica from the journal's recovered state. `history` is that of the recovered snapshot. The replica
+    /// Builds a replica from the journal's recovered state. `history` comes from the recovered snapshot. The replica
     /// votes in the epoch of `epoch_config`, and sends only `Hello` until the cluster is bootstrapped.
     pub fn new(
         config: &NodeConfig,
@@ -531,7 +531,7 @@ impl Replica {
         self.configuration.quorums().members()
     }
 
-    /// Whether a member or a learner can have this id.
+    /// Whether this id is valid for another member or a learner.
     fn is_peer(&self, id: NodeId) -> bool {
         id != self.me && id.0 < NodeId::LIMIT
     }

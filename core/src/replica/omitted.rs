@@ -26,7 +26,7 @@ use crate::{
 use alloc::{collections::BTreeMap, vec::Vec};
 
 /// Maximum payload bytes in one answer, unless a single batch is larger.
-const ANSWER_BYTES: usize = 256 << 10;
+const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 /// The digest of each decided batch that a candidate lacks, and the members that have it.
 type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
@@ -61,10 +61,11 @@ impl Replica {
         }
     }
 
-    /// Asks for the first missing batches. The request goes to the next member after `last` that holds them.
-    fn ask_for_omitted(&mut self, turn: &mut Turn, last: Option<NodeId>) {
+    /// Asks for the first missing batches. The request goes to the next member after `last_asked` that holds them.
+    fn ask_for_omitted(&mut self, turn: &mut Turn, last_asked: Option<NodeId>) {
         let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
-        let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last)) else {
+        let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| next_after(*holders, last_asked))
+        else {
             return;
         };
         let held = omitted.wanted.iter().take(CHUNK_ENTRIES).filter(|(_, (_, holders))| holders.contains(peer));
@@ -89,22 +90,22 @@ impl Replica {
         let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else {
             return turn.ignore(Ignored::Unasked);
         };
-        let before = omitted.wanted.len();
+        let wanted_before = omitted.wanted.len();
         for (index, batch) in batches {
             if omitted.wanted.get(&index).is_some_and(|(digest, _)| *digest == batch.digest()) {
                 omitted.wanted.remove(&index);
                 self.fetched.insert(index, batch);
             }
         }
-        if omitted.wanted.len() == before {
+        if omitted.wanted.len() == wanted_before {
             return turn.ignore(Ignored::Duplicate);
         }
         let is_complete = omitted.wanted.is_empty();
-        let is_answer = omitted.pending.take_if(|(source, _)| *source == from || is_complete).is_some();
+        let ends_request = omitted.pending.take_if(|(source, _)| *source == from || is_complete).is_some();
         self.extend_candidacy(turn);
         if is_complete {
             self.conclude_promises(turn);
-        } else if is_answer {
+        } else if ends_request {
             self.ask_for_omitted(turn, None);
         }
     }
@@ -121,7 +122,7 @@ impl Replica {
         self.reset_election_timer(turn);
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for &(index, digest) in wanted.iter().take(CHUNK_ENTRIES) {
-            if let Some(batch) = self.log.find(index, digest).filter(|_| bytes < ANSWER_BYTES) {
+            if let Some(batch) = self.log.find(index, digest).filter(|_| bytes < ANSWER_BYTES_MAX) {
                 bytes += batch.bytes().len();
                 batches.push((index, batch.clone()));
             }

@@ -1,11 +1,11 @@
-//! Pending reads: a queue of reads that wait for an answer from peers before they may be evaluated.
+//! Pending reads: a queue of reads that wait for an answer from peers before they can be evaluated.
 //!
 //! ```text
 //!   arrived --(request sent)--> in flight --(answer names an index)--> draining --(index applied)--> out
 //! ```
 //!
 //! Only one request to peers is in flight, and all reads that arrived before it share it. Later reads wait for the next
-//! request: they may have to see more than the peers knew when they were asked (H14). An answer is matched to its
+//! request: they may have to see writes that happened after the peers answered (H14). An answer is matched to its
 //! request by a number that is unique within this incarnation, and by the request state `Q`.
 
 use super::reads::Read;
@@ -34,7 +34,7 @@ pub(super) struct InFlight<Q> {
     reads: Vec<Read>,
 }
 
-/// Reads whose request is answered. They wait until `index` is applied.
+/// Reads whose request has been answered. They wait until `index` is applied.
 #[derive(Clone, Debug)]
 struct Draining {
     index: Index,
@@ -124,8 +124,8 @@ impl<Q> PendingReads<Q> {
             .take_if(|in_flight| in_flight.since < time)
             .map_or_else(Vec::new, |in_flight| in_flight.reads);
         // Requests are sent one at a time, so the oldest comes first.
-        while let Some(mut old) = self.draining.pop_front_if(|draining| draining.since < time) {
-            taken.append(&mut old.reads);
+        while let Some(mut expired) = self.draining.pop_front_if(|draining| draining.since < time) {
+            taken.append(&mut expired.reads);
         }
         if time == Time::NEVER {
             taken.append(&mut self.arrived);

@@ -1,7 +1,7 @@
 //! Proposing: the leader gives each batch the next index.
 //!
-//! The leader proposes exactly once per (view, index), and only within the window: everything at least one window below
-//! that index must be committed.
+//! The leader proposes exactly once per (view, index), and only within the window: with a window of W, it proposes
+//! index j only when everything up to j - W is committed.
 //!
 //! # Index exclusivity
 //! With this setting no index ever carries two different client batches. Above the recovered range an earlier leader
@@ -9,7 +9,7 @@
 //! of no-ops there, as ordinary proposals that obey the window (H9).
 //!
 //! That is enough only if the earlier leader advanced its window solely on commits of its own view, because those are
-//! the commits that the phase 1 quorum has seen. So a leader steps down if a fetch shows it a commit above its
+//! the commits that the phase 1 quorum has seen. So a leader steps down if it fetches a committed entry above its
 //! recovered range: a later view may have committed that entry, even if it is the same no-op.
 
 use super::{
@@ -109,14 +109,14 @@ impl Replica {
         }
     }
 
-    /// When the next batch of commands is ready, if it waits only for a timer.
+    /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
     fn batch_at(&self, leader: &Leader, now: Time) -> Option<Time> {
         self.requests.ready_at(&self.options, now, leader.is_gathering(self.me))
     }
 
-    /// When the next proposal becomes ready, if it is only waiting for a timer. While the window is full, proposals
-    /// wait for an acceptance instead.
+    /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
+    /// full, for example, it waits for an acceptance.
     pub(super) fn proposal_at(&self, now: Time, next_expiry: Option<Time>) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !leader.opened || !self.has_room() {
@@ -189,7 +189,8 @@ impl Replica {
         matches!(&self.role, Role::Leader(leader) if recovered(leader)) && !self.has_lost_state()
     }
 
-    /// Starts to propose client requests. The recovered range is committed and applied, and log time is `log_time`.
+    /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
+    /// at that point.
     pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
         let commit_index = self.log.commit_index();
         let leader = self.role.leader_mut();

@@ -1,17 +1,17 @@
 //! Quorum reads, served by any replica without a leader (`HighWaterAsk`, `HighWater`; Paxos quorum reads, Charapko,
 //! Ailijiang and Demirbas 2019).
 //!
-//! The replica that serves the read asks every member how far its log goes, and waits for answers from a phase 1
+//! The replica that serves the read asks every member for its highest index, and waits for answers from a phase 1
 //! quorum. Then it waits until everything up to the highest answer is executed here, and evaluates the read once, on
 //! its own state.
 //!
 //! # Why this is linearizable
 //! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
-//! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that quorum, and the member in
+//! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that quorum, and a member of
 //! both had accepted the batch before it was asked. That member never answers with an index below the batch's:
 //! - Acceptances survive crashes, and an acceptance of which only the header survived still counts. A member with an
 //!   incomplete log does not answer, nor does it count itself in its own reads.
-//! - A round starts after all of its reads have arrived, and answers name the round and the incarnation, so no answer
+//! - A round starts after all of its reads have arrived, and answers carry the round and the incarnation, so no answer
 //!   to an earlier round is counted (H14). A request may be sent several times; any copy may be answered.
 //! - Only answers of members in the reader's own epoch count ([`super::epochs`]).
 //!
@@ -20,10 +20,10 @@
 //! bound. If it includes an acceptance that a crash then loses, the read only waits longer.
 //!
 //! # Why it is live
-//! Only chosen batches are executed, so a read may wait for an acceptance that failed, until a later leader has decided
-//! that index. Also, a phase 1 quorum may be unreachable while a phase 2 quorum is reachable. After an election timeout
-//! the read becomes a leader read, which has neither problem: this node then treats it like any leader read that
-//! arrives here.
+//! Only chosen batches are executed, so a read may wait for a batch that was accepted but never chosen, until a later
+//! leader has decided that index. Also, a phase 1 quorum may be unreachable while a phase 2 quorum is reachable. After
+//! an election timeout the read becomes a leader read, which has neither problem. This node then treats it like any
+//! leader read that arrives here.
 
 use super::{
     Replica, Role,
@@ -41,7 +41,7 @@ use crate::{
 /// Quorum reads in progress at this replica.
 pub(super) type QuorumReads = PendingReads<Round>;
 
-/// The answers to the current request so far.
+/// The answers received so far for the current request.
 #[derive(Clone, Debug)]
 pub(super) struct Round {
     /// Members that have answered.

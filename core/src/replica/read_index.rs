@@ -1,18 +1,18 @@
 //! Read index at a follower: it serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
 //! `ReadIndex`).
 //!
-//! With `participant = forward`, and for local clients always ([`ConnectionId::is_local`]), a follower accepts leader
+//! With `participant = forward`, and always for local clients ([`ConnectionId::is_local`]), a follower accepts leader
 //! reads too. It asks the leader which index they must see, waits until it has executed everything up to there, and
 //! evaluates them once, on its own state. So a client that can reach only one member is served, and the leader sends an
 //! index instead of an evaluated answer.
 //!
 //! # Why this is linearizable
-//! The leader treats the request like a read of its own ([`super::reads`]). It notes an index, and answers once a phase
+//! The leader treats the request like a read of its own ([`super::reads`]). It picks an index, and answers once a phase
 //! 2 quorum has acknowledged a heartbeat round that started after the request arrived, or at once while it holds a
 //! lease. So that index covers every write that was acknowledged, or seen by any read, before the request arrived. All
 //! reads that wait for the answer arrived before the request was sent:
 //! - reads that arrive while a request is in progress wait for the next one (H14);
-//! - an answer names its request and the incarnation that sent it, so an answer to an earlier request or to an earlier
+//! - an answer identifies its request and the asking incarnation, so an answer to an earlier request or to an earlier
 //!   incarnation is ignored. A request may be sent several times; any copy may be answered, because all of them left
 //!   after the reads had arrived.
 //!
@@ -23,14 +23,14 @@
 //! # Why it is live
 //! A leader that steps down tells every waiting follower, and a node that does not lead says so at once. A request is
 //! repeated until it is answered. After an election timeout, or when this replica learns of another view, the request's
-//! reads are refused as not done, and the refusal names the leader; that is always correct for a read. Reads that wait
-//! that long for the log to be applied are refused too: with delegates, the index may be that of a proposal that is
-//! never chosen.
+//! reads are refused with a referral to the leader; a read can always be refused safely. Reads that wait an election
+//! timeout for the log to be applied are refused too: with delegates, the index may belong to a proposal that is never
+//! chosen.
 //!
 //! # What it costs
-//! The leader keeps only the newest request of each member. Waiting reads are bounded like all others. A read confirmed
-//! by the leader's lease still waits at the follower until it learns what is committed, with the next batch or
-//! heartbeat.
+//! The leader keeps only the newest request of each member. The usual limit on waiting reads applies. A read confirmed
+//! by the leader's lease still waits at the follower until the next batch or heartbeat tells the follower what is
+//! committed.
 
 use super::{
     Replica, Role,
@@ -58,7 +58,7 @@ pub(super) struct ReadIndexRequests {
 #[derive(Clone, Copy, Debug)]
 struct FollowerRequest {
     nonce: (Incarnation, u64),
-    /// The heartbeat round that will confirm the request, and the read index noted for it; `None` until that round
+    /// The heartbeat round that will confirm the request, and the read index assigned to it; `None` until that round
     /// starts.
     noted: Option<(u64, Index)>,
 }
@@ -137,7 +137,7 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index) 
 impl Replica {
     // ---- The follower.
 
-    /// Accepts a leader read on a follower. Hands the read back if this replica does not serve such reads.
+    /// Accepts a leader read on a follower. Returns the read to the caller if this replica does not serve such reads.
     pub(super) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
         if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
             return Some(read);
@@ -154,7 +154,7 @@ impl Replica {
         self.index_requests.reads.wants_request() && self.participates()
     }
 
-    /// Asks the leader for the index of all reads that have arrived.
+    /// Asks the leader for one read index for all reads that have arrived.
     pub(super) fn request_read_index(&mut self, turn: &mut Turn) {
         if !self.index_requests.reads.has_unanswered() {
             return;
@@ -193,7 +193,7 @@ impl Replica {
     }
 
     /// The cut-off for timeouts: reads whose request was sent before this time have timed out. Between two epochs all
-    /// reads time out, because no request is sent then, and a slow disk may take long to enter the next epoch.
+    /// reads time out, because no request is sent then, and a slow disk may delay the next epoch for a long time.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
         if self.participates() { now - self.options.election_timeout } else { Time::NEVER }
     }

@@ -1,16 +1,17 @@
-//! Heartbeats, and linearizable reads at the leader, which heartbeats confirm (read index).
+//! Heartbeats, and the linearizable reads at the leader that they confirm (read index).
 //!
-//! A leader notes an index when a read arrives. Then it waits until a heartbeat round *started after the read arrived*
+//! A leader picks an index when a read arrives. Then it waits until a heartbeat round *started after the read arrived*
 //! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
 //! once. The index is the commit index if the leader counts all acceptances itself. With delegates it is the highest
-//! proposed index, because a delegate may know that a write is chosen, and have answered it, before the leader does.
+//! proposed index, because a delegate may know that a write is chosen, and answer it, before the leader knows.
 //!
 //! Why that is linearizable: every write acknowledged before the read arrived was proposed by this view or lies in its
-//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. No higher view
-//! had: its phase 1 quorum intersects the quorum that acknowledged the round, and the member in both had promised
-//! nothing higher when it acknowledged, which was after the read arrived. Reads may share a round that is not sent yet,
-//! never one in progress (H14). Rounds are numbered within a view, and a view is led in one incarnation only, so an
-//! acknowledgement meant for an earlier incarnation is never counted.
+//! recovered range, so it is not above that index, unless a higher view had already completed phase 1. That is
+//! impossible: such a view's phase 1 quorum intersects the quorum that acknowledged the round. A member of both
+//! acknowledged after the read arrived, and had promised nothing higher by then.
+//!
+//! Reads may share a round that has not been sent yet, never one in progress (H14). Rounds are numbered within a view,
+//! and a view is led in one incarnation only. So an acknowledgement meant for an earlier incarnation never counts.
 //!
 //! # A leader whose disk stalls
 //! The leader steps down if the others can commit without it. It knows that they can when an entry commits that is not
@@ -147,7 +148,7 @@ impl Replica {
         }
     }
 
-    /// Whether the queue is too full for `read` when `waiting` reads are in it. The limit is lower for longer queries,
+    /// Whether a queue that holds `waiting` reads has no room for `read`. The limit is lower for longer queries,
     /// because it also bounds memory: 160 MiB at most with the default `reads_max`.
     pub(super) fn is_read_queue_full(&self, read: &Read, waiting: usize) -> bool {
         waiting >= (self.options.reads_max / (1 + read.payload.len() / 256)).max(1)
@@ -334,8 +335,10 @@ impl Replica {
         self.heartbeat_due(turn);
     }
 
-    /// Whether the disk is stalled: it accepts no writes, or a write is an election timeout later than its size
-    /// explains, or the log is full and the disk has had no room for a snapshot for an election timeout.
+    /// Whether the disk is stalled, which means one of the following:
+    /// - It accepts no writes.
+    /// - A write has taken an election timeout longer than expected for its size.
+    /// - The log is full, and the disk has had no room for a snapshot for an election timeout.
     pub fn disk_stalls(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
@@ -347,7 +350,7 @@ impl Replica {
 
     /// Whether this leader's disk has not answered for an election timeout, and the other members had committed every
     /// entry of the pending write an election timeout ago. Then their disks are faster, whatever the size of the write.
-    /// A partial commit proves nothing, because members group their records differently.
+    /// Committing only some of those entries proves nothing, because members group their records differently.
     fn disk_lags(&self, turn: &Turn) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         // A proposal that was reassigned from its delegate is accepted a second time. That acceptance waits for the

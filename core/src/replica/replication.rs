@@ -11,8 +11,8 @@
 //! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
 //! proposes a recovered large batch by its digest too. A member that holds a batch with that digest at that index
 //! accepts it, exactly as if it had been sent: the digest identifies the batch everywhere in this protocol. Any other
-//! member answers `Missing`, and gets the batch. `AcceptDigest` travels behind the earlier copies, so a copy is sent
-//! again only if it was lost.
+//! member answers `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier copies of the batch, so the
+//! batch is sent again only if it was lost.
 //!
 //! A follower that is a whole [send window](crate::send_window) behind the quorum is skipped, except for one
 //! retransmission with each heartbeat. Its answer to that retransmission opens its send window again. So the leader's
@@ -60,7 +60,7 @@ pub(super) struct Inflights {
     retransmitted: Time,
 }
 
-/// Whether it is time to retransmit a message that was last sent at `sent`, and has been repeated `resent` times. The
+/// Whether it is time to retransmit a message that was last sent at `sent` and has been resent `resent` times. The
 /// first retransmission comes after `retry_timeout`.
 pub(super) fn is_late(now: Time, sent: Time, resent: u32, retry_timeout: Span, options: &Options) -> bool {
     let interval = retry_interval(options);
@@ -283,8 +283,8 @@ impl Replica {
         self.store(turn, view, index, batch, next);
     }
 
-    /// The commit index sent with a proposal. With implicit commit it is zero, because the proposal's own index implies
-    /// it.
+    /// The commit index sent with a proposal. With implicit commit it is zero, because the receiver derives it from the
+    /// proposal's own index.
     fn proposal_commit_index(&self) -> Index {
         if self.configuration.implicit_commit() { Index::ZERO } else { self.advertised_commit_index() }
     }
@@ -338,7 +338,7 @@ impl Replica {
         true
     }
 
-    /// Whether the disk is so far behind that no more may be accepted.
+    /// Whether the disk is so far behind that no more batches may be accepted.
     #[inline]
     fn is_behind(&self, turn: &Turn) -> bool {
         self.withheld.is_full() || turn.journal.is_behind()
@@ -388,8 +388,8 @@ impl Replica {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
             Err(diverged) if coordinator == self.me => return self.diverged(diverged),
-            // A peer's proposal is not a commit. A later view has overtaken its sender, and this replica has fetched
-            // the batch which that view committed.
+            // A peer's proposal may contradict the log, because it is not a commit. A later view has overtaken its
+            // sender, and this replica has fetched the batch that the later view committed.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
         if acceptance.recorded {

@@ -1,9 +1,9 @@
 //! The leader's requests: it cuts batches from its [backlog](super::admission), and routes the results back.
 //!
-//! Requests queue up during one iteration of the driver's loop, while the window or the send window is full, and while
-//! the last batch is being synced to the leader's own disk, because a later batch would not be durable any sooner. They
-//! also wait for the adaptive batching delay ([`BatchDelay`]). So batches grow with the load, and an idle leader
-//! proposes at once.
+//! Requests queue up during one iteration of the driver's loop, and while the window or the send window is full. They
+//! also queue while the last batch is being synced to the leader's own disk: proposing them earlier would not make them
+//! durable any sooner. Finally, they wait for the adaptive batching delay ([`BatchDelay`]). So batches grow with the
+//! load, and an idle leader proposes at once.
 //!
 //! A batch stays in the send window until it is executed and durable here. So the send window adapts to whichever is
 //! slowest: the quorum, the processor or this disk.
@@ -46,8 +46,9 @@ pub(super) struct RequestQueue {
     waiting: VecDeque<ProposedBatch>,
     /// Recipients of the results for the commands of `waiting`, in the same order.
     waiters: VecDeque<Waiter>,
-    /// The highest indexes up to which this leader's proposals are executed, and durable on its disk, respectively.
+    /// This leader's proposals are executed up to this index.
     executed: Index,
+    /// This leader's proposals are durable on its disk up to this index.
     durable: Index,
     throttle: Throttle,
     /// Whether urgent commands filled the last batch while an ordinary command was ready. If so, the ordinary command
@@ -65,6 +66,7 @@ pub(super) struct RequestQueue {
 enum Throttle {
     /// No ordinary command is proposed before this time.
     PausedUntil(Time),
+    /// The leader has been filling and draining its send window since this time.
     BusySince(Time),
 }
 
@@ -103,7 +105,7 @@ pub(super) struct Cut<'a> {
     pub(super) index: Index,
     pub(super) stamp: Stamp,
     pub(super) has_executed: Executed<'a>,
-    /// Whether a learner is behind: see [`Throttle`].
+    /// Whether a learner is lagging: see [`Throttle`].
     pub(super) has_learner: bool,
 }
 
@@ -127,7 +129,7 @@ impl RequestQueue {
         self.waiting.is_empty()
     }
 
-    /// This leader's proposals up to here are durable on its disk.
+    /// The index up to which this leader's proposals are durable on its disk.
     pub(super) fn durable(&self) -> Index {
         self.durable
     }

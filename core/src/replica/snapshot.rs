@@ -4,25 +4,25 @@
 //!   receiver                                   sender
 //!   Fetch (of compacted entries), Accept ...
 //!   or SnapshotAsk (its own state is lost) ──>
-//!                                          <── SnapshotOffer: names its newest snapshot by its seal
-//!   SnapshotAck (blocks below `next` are durable here: send that one) ──>
+//!                                          <── SnapshotOffer: identifies its newest snapshot by its seal
+//!   SnapshotAck (blocks below `next` are durable here: send block `next`) ──>
 //!                                          <── SnapshotChunk
 //!   ... and so on; then the receiver seals the snapshot and installs it
 //! ```
 //! # Why it is safe
 //! An offered snapshot is durable, and its state comes from applied entries, which are chosen. The received blocks go
 //! to a separate file, and build a separate state. The snapshot is installed only when every block is durable, the
-//! checksum and the state hash equal those offered, and the identity record names it durably. Installing is one step,
-//! and it keeps the log entries above the snapshot. A crash before that leaves a file that is never read; after a later
-//! crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
+//! checksum and the state hash equal those offered, and a durable identity record refers to it. Installing is one step,
+//! and it keeps the log entries above the snapshot. A crash before that step leaves a file that is never read; after a
+//! later crash, the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
-//! A snapshot does not contain its batches, so a leader cannot tell whether they are those it proposed. So it stops
+//! A snapshot does not contain its batches, so a leader cannot tell whether they are its own proposals. It stops
 //! leading before it learns anything from a snapshot (H1), and accepts a snapshot only after a proposal in that range
-//! has timed out. For a candidate, installing is one more way to learn what is committed. It needs every committed
-//! index up to the compaction point of each member that promised, because those members no longer report what they
-//! accepted there (H6).
+//! has timed out. For a candidate, installing is one more way to learn what is committed. A member that promises no
+//! longer reports what it accepted up to its compaction point, so the candidate must learn every committed index up to
+//! that point (H6).
 //!
-//! An `Accept` at or below the base is not answered, because the replica no longer knows whether it carries the
+//! An `Accept` at or below the log's base is not answered: the replica can no longer tell whether it carries the
 //! committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an answer
 //! learns that the index is chosen. If the snapshot is damaged, the replica asks for one itself, which tells the leader
 //! that everything up to the base is chosen. The leader then runs phase 1 again, and learns which batches those are
@@ -60,7 +60,7 @@ pub(super) struct Snapshots {
     /// The snapshot was lost, and with it the state up to the base. Nothing can be executed until another one is
     /// installed.
     lost: bool,
-    /// The member asked last for a snapshot.
+    /// The member that was last asked for a snapshot.
     last_source: Option<NodeId>,
     /// Blocks that peers have requested and that the disk is still reading.
     sending: Vec<(NodeId, SnapshotSeal, u64)>,
@@ -70,12 +70,13 @@ pub(super) struct Snapshots {
     client_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     wanted: Index,
-    /// The values of `Log::grown` when the latest snapshot began, and when the latest durable snapshot began,
-    /// respectively.
+    /// The value of `Log::grown` when the latest snapshot began.
     begun: u64,
+    /// The value of `Log::grown` when the latest durable snapshot began.
     grown: u64,
-    /// Everything up to `newest` is in a durable snapshot. The log is to be compacted up to `compact_to`.
+    /// Everything up to this index is in a durable snapshot.
     newest: Index,
+    /// The log is to be compacted up to this index.
     compact_to: Index,
 }
 
@@ -89,8 +90,9 @@ struct Receiving {
     is_requested: bool,
     /// When a block was last requested.
     requested_at: Time,
-    /// When a block last arrived, and how many requests since then were not answered.
+    /// When a block last arrived.
     at: Time,
+    /// Number of unanswered requests since then.
     stalls: u32,
 }
 
@@ -135,7 +137,7 @@ impl Replica {
             return;
         }
         if let Some(receiving) = &mut self.snapshots.receiving {
-            // If a received block is still being written, the delay is this disk's, not the sender's.
+            // If a received block is still being written, this disk causes the delay, not the sender.
             if receiving.is_requested {
                 (receiving.stalls, receiving.requested_at) = (receiving.stalls.saturating_add(1), turn.now);
                 let (seal, next) = (receiving.seal, receiving.next);
@@ -298,7 +300,7 @@ impl Replica {
         if let Some(from) = from {
             self.fetch_if_missing(turn, from);
         }
-        // The snapshot may reach into another epoch. Then reads that were confirmed earlier must not be answered.
+        // The snapshot may extend into another epoch. Then reads that were confirmed earlier must not be answered.
         self.end_epoch(turn);
     }
 
@@ -389,8 +391,8 @@ impl Replica {
         let (growth, grown) = (self.options.snapshot_growth, self.log.grown() - self.snapshots.grown);
         let by_growth = growth > 0 && grown >= growth.max(length);
         let sending = self.is_recent(self.snapshots.peer_served_at, now);
-        // A backup does not postpone a snapshot that the log's length requires: a slow client must not let the log fill
-        // up.
+        // A backup does not postpone a snapshot that is due because the log is too long: a slow client must not
+        // cause the log to fill up.
         let copying = self.is_recent(self.snapshots.client_served_at, now);
         let by_length = self.is_log_filled(if sending { 1 } else { 2 }) && !self.wants_compaction();
         let by_need = newest < self.snapshots.wanted && self.snapshots.wanted <= applied;

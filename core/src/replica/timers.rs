@@ -1,8 +1,8 @@
 //! The replica's timers: a table of deadlines, indexed by [`Timer`].
 //!
 //! [`Replica::wake`] and [`Replica::deadline`] read the same table, so a timer that is due always wakes the node. A new
-//! timer needs an entry here, and the file of its message exchange sets it. Proposals also depend on conditions other
-//! than time, so [`Replica::proposal_at`] computes their deadline.
+//! timer needs an entry here, and is set by the module that uses it. Proposals also depend on conditions other than
+//! time, so [`Replica::proposal_at`] computes their deadline.
 
 use super::{Replica, Role, turn::Turn};
 use crate::time::Time;
@@ -50,7 +50,7 @@ impl IndexMut<Timer> for Timers {
 }
 
 impl Replica {
-    /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the present role.
+    /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the current role.
     #[inline(always)]
     fn due(&self, timer: Timer) -> Time {
         let leads = matches!(self.role, Role::Leader(_));

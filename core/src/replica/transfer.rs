@@ -6,10 +6,10 @@
 //! election may need its promise. So a planned shutdown costs clients a round trip or two instead of an election.
 //!
 //! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A view is
-//! led only once, so the sender never leads the named view again, and a late or repeated `Transfer` deposes no leader
-//! of that view. It deposes a leader of a higher view only if that leader has no followers (H16). Liveness does not
-//! depend on the transfer: if the message is lost, or the remaining proposals take longer than an election timeout, the
-//! followers time out and elect another leader as usual.
+//! led only once, so the sender never again leads the view in the message, and a late or repeated `Transfer` deposes no
+//! leader of that view. It deposes a leader of a higher view only if that leader has no followers (H16). Liveness does
+//! not depend on the transfer: if the message is lost, or the remaining proposals take longer than an election timeout,
+//! the followers time out and elect another leader as usual.
 //!
 //! If a client requested the transfer and the proposals are not executed within an election timeout, the leader
 //! resumes. That is safe because the leader has given up nothing by then: it asks the successor in the same step in
@@ -20,7 +20,7 @@
 //!
 //! Leases that followers have granted would keep them from promising the successor's view ([`super::lease`]). A leader
 //! does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
-//! successor, `Released` tells all others. A member that misses the message waits until its grant is over.
+//! successor, `Released` tells all others. A member that misses the message waits until its grant expires.
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
@@ -66,7 +66,8 @@ impl Replica {
         self.requests.backlog.refuse_all(turn, Some(to));
     }
 
-    /// Starts a transfer to the fastest member in `staying`, because a change removes this leader. Returns that member.
+    /// Starts a transfer to the fastest member in `staying`, because a configuration change removes this leader.
+    /// Returns the successor.
     pub(super) fn transfer_before_removal(&mut self, turn: &mut Turn, staying: NodeSet) -> Option<NodeId> {
         let to = self.successors(turn.now).find(|id| staying.contains(*id))?;
         self.hand_over(turn, to, None);
@@ -115,8 +116,8 @@ impl Replica {
         }
     }
 
-    /// Advances a transfer that a client requested; unless the node is shutting down, there is no other kind. If the
-    /// proposals are not executed in time, this node resumes leading.
+    /// Advances a transfer while the node is not shutting down, such as one that a client requested. If the proposals
+    /// are not executed in time, this node resumes leading.
     #[inline]
     pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
         if let Some(Handover { view, .. }) = self.handover {

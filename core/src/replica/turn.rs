@@ -52,7 +52,7 @@ impl Turn<'_> {
     }
 }
 
-/// An action that waits until the journal is durable.
+/// An action that waits until the earlier journal records are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// Send a message that promises durable state.
@@ -69,7 +69,7 @@ pub enum Effect {
         /// The replica that runs phase 2: the leader or its delegate.
         coordinator: NodeId,
     },
-    /// Ask peers for promises of this node's own view.
+    /// Ask peers to promise this node's own view.
     Candidacy { view: View },
     /// The bootstrap of the cluster is durable on this disk.
     Bootstrapped,
@@ -97,7 +97,7 @@ impl Withheld {
         self.queue.extend(core::iter::once_with(|| (ticket, effect())));
     }
 
-    /// The next effect whose records are durable.
+    /// Removes and returns the oldest effect, if its records are durable.
     pub fn pop(&mut self, journal: &Journal) -> Option<Effect> {
         let (ticket, _) = self.queue.front()?;
         journal.covers(*ticket).then(|| self.queue.pop_front().expect("just seen").1)

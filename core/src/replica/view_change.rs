@@ -4,11 +4,13 @@
 //! # Why it is safe
 //! Each view names the node that owns it. A node opens only views above everything it has promised, and the promise of
 //! its own view is durable before `Prepare` leaves. So no view is led twice, not even after a crash. A promise binds in
-//! memory at once: from then on `Accept`s of lower views are refused. It is answered only when it and every acceptance
-//! journalled before it are durable (H4), so an acceptance in flight is either in the answer or refused. `Prepare` is
-//! answered in chunks, and each chunk names the range that it covers. A chunk is complete for all views below the
-//! promised one, whenever it is made, because nothing below can be accepted any more. [`super::choice`] alone decides
-//! what the new leader proposes, and [`super::omitted`] fetches the batches that promises name by digest.
+//! memory at once: from then on `Accept`s of lower views are refused. `Promise` is sent only when the promise and every
+//! acceptance journalled before it are durable (H4), so a concurrent `Accept` is either in the answer or refused.
+//!
+//! `Prepare` is answered in chunks, and each chunk states the range that it covers. No matter when a chunk is built, it
+//! is complete for all views below the promised one, because nothing can be accepted in those views any more.
+//! [`super::choice`] alone decides what the new leader proposes, and [`super::omitted`] fetches the batches for which
+//! promises carry only a digest.
 //!
 //! # Why it is live
 //! A member *misses* its leader if it believes that the leader has failed. A pre-vote changes no state. It leads to a
@@ -23,10 +25,10 @@
 //! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
 //! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
 //! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader stays as
-//! long as no phase 1 quorum misses it, and a follower that hears it again follows it again.
+//! long as no phase 1 quorum misses it, and a follower that hears from it again resumes following it.
 //!
 //! # When a leader cannot commit
-//! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum take no writes.
+//! A leader stays while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no writes.
 //! Other members could perhaps commit, but the members that the leader reaches do not count it as missing. So a
 //! follower also counts its leader as missing once a batch that it has accepted stays uncommitted for
 //! [`STALL_TIMEOUTS`] election timeouts. That has no effect until another member, which cannot hear the leader, starts
@@ -39,11 +41,11 @@
 //! - A follower acts on it only if its leader has been silent for [`MISSED_HEARTBEATS`] heartbeats. If it knows no
 //!   leader, an election timeout must have passed since its last promise, so that a running candidate is left alone.
 //! - The pre-vote needs a phase 1 quorum that misses its leader, like every pre-vote. A member that heard the leader
-//!   recently does not miss it, unless a client made the same suggestion there during the same silence. So no number of
-//!   clients can depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the
+//!   recently does not miss it, unless that member too got a suggestion while the leader was silent. So even many
+//!   clients cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion saves the
 //!   random part of the election timeout, or most of the whole timeout if clients try all members.
 //! - Only a follower acts on it, and it then stays a pre-candidate until it hears a leader or its own timer fires. So
-//!   each silence of that length causes at most one such pre-vote, at the cost of one message to each peer.
+//!   each period of silence causes at most one such pre-vote, at the cost of one message to each peer.
 //! - It does not touch the election timer and does not overrule a lease. Clients are still referred to the last known
 //!   leader, because a hint proves nothing.
 
@@ -74,14 +76,14 @@ use core::mem;
 
 /// Maximum number of entries in one chunk of a promise.
 pub(super) const CHUNK_ENTRIES: usize = 128;
-/// Maximum payload bytes in one chunk. Further batches, and all large ones, are named by their digests, because a
-/// promise is repeated on a timer.
+/// Maximum payload bytes in one chunk. For further batches, and for all large ones, only the digest is sent, because
+/// a promise is retransmitted on a timer.
 const CHUNK_BYTES: usize = 4 << 10;
 
 /// The timeout of a candidacy doubles up to this many times.
 const BACKOFF_MAX: u32 = 3;
 
-/// A follower ignores a client's suggestion until its leader has missed this many heartbeats.
+/// A follower ignores a client's suggestion until its leader has been silent for this many heartbeats.
 const MISSED_HEARTBEATS: u64 = 3;
 
 /// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
@@ -159,7 +161,7 @@ impl Replica {
             return;
         }
         if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_deferred, true) {
-            // This node would have to catch up before it leads. Another member may lag less.
+            // Skip one round: this node would have to catch up before it leads, and another member may lag less.
             return;
         }
         // With a stalled disk this node could not make its view durable. Without its state it could not execute
@@ -238,7 +240,7 @@ impl Replica {
         self.progress.is_given_up
     }
 
-    /// Whether the leader has not committed its next batch for too long.
+    /// Whether the leader's next batch has stayed uncommitted for too long.
     fn is_leader_stalled(&self, now: Time) -> bool {
         now.since(self.progress.since) >= self.options.election_timeout.times(STALL_TIMEOUTS)
     }
@@ -278,7 +280,7 @@ impl Replica {
         }
     }
 
-    /// Whether this node also counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
+    /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
     /// answers it.
     fn misses_leader(&self, now: Time) -> bool {
         match &self.role {

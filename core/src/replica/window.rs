@@ -9,7 +9,7 @@ use alloc::{collections::VecDeque, vec::Vec};
 /// One proposal in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
-    /// Identifies the batch. The batch itself is in the log, because its leader has accepted it.
+    /// Identifies the batch. The batch itself is in the log, because the leader has accepted it.
     pub digest: Digest,
     /// Members whose acceptance is durable.
     pub accepted: NodeSet,
@@ -54,7 +54,7 @@ impl Slot {
     }
 }
 
-/// Proposals at consecutive indexes from `base` on.
+/// Proposals at consecutive indexes, starting at `base`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
     base: Index,
@@ -92,6 +92,7 @@ impl Window {
         });
     }
 
+    /// Marks the proposal at `index` as chosen.
     pub fn choose(&mut self, index: Index) {
         self.get_mut(index).expect("only what is in flight is chosen").chosen = true;
     }
@@ -104,18 +105,18 @@ impl Window {
     }
 
     pub fn at(&self, index: Index) -> Option<&Slot> {
-        let at = usize::try_from(index.0.checked_sub(self.base.0)?).ok()?;
-        self.slots.get(at)
+        let offset = usize::try_from(index.0.checked_sub(self.base.0)?).ok()?;
+        self.slots.get(offset)
     }
 
     pub fn digest(&self, index: Index) -> Option<Digest> {
         self.at(index).map(|slot| slot.digest)
     }
 
-    /// Records that the delegate `late` took too long at `index`. Returns all delegates that took too long there.
-    pub fn mark_delegate_late(&mut self, index: Index, late: NodeId, now: Time) -> NodeSet {
+    /// Records that `delegate` took too long at `index`. Returns all delegates that took too long there.
+    pub fn mark_delegate_late(&mut self, index: Index, delegate: NodeId, now: Time) -> NodeSet {
         let slot = self.get_mut(index).expect("a late batch is in flight");
-        (slot.tried, slot.sent) = (slot.tried.with(late), now);
+        (slot.tried, slot.sent) = (slot.tried.with(delegate), now);
         slot.tried
     }
 
@@ -125,12 +126,12 @@ impl Window {
         self.slots
             .iter()
             .enumerate()
-            .map(move |(at, slot)| (base.plus(at as u64), slot))
+            .map(move |(offset, slot)| (base.plus(offset as u64), slot))
             .filter(|(_, slot)| !slot.chosen)
     }
 
     pub fn get_mut(&mut self, index: Index) -> Option<&mut Slot> {
-        let at = index.0.checked_sub(self.base.0)?;
-        self.slots.get_mut(usize::try_from(at).ok()?)
+        let offset = index.0.checked_sub(self.base.0)?;
+        self.slots.get_mut(usize::try_from(offset).ok()?)
     }
 }

@@ -2,8 +2,8 @@
 //! changes.
 //!
 //! Keys are returned in order. If a key changes before it has been returned, its original value is saved here first.
-//! Without a capture there is no cost. During a capture, each change costs one look-up, and memory is needed only for
-//! the values saved.
+//! There is no cost while no capture is running. During a capture, each change costs one look-up, and memory is needed
+//! only for the values saved.
 
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
@@ -44,17 +44,17 @@ impl<K: Ord + Clone, V> Capture<K, V> {
         }
     }
 
-    /// Passes the next key and its value to `take`. `first` finds the first key after a bound in the current map.
+    /// Passes the next key and its value to `take`. `first_after` finds the first key after a bound in the current map.
     pub fn step<'m>(
         &mut self,
-        first: impl FnOnce(Bound<&K>) -> Option<(&'m K, &'m V)>,
+        first_after: impl FnOnce(Bound<&K>) -> Option<(&'m K, &'m V)>,
         take: impl FnOnce(&K, &V),
     ) -> Captured
     where
         K: 'm,
         V: 'm,
     {
-        let live = first(self.done.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
+        let live = first_after(self.done.as_ref().map_or(Bound::Unbounded, Bound::Excluded));
         let (key, value) = match (live, self.before.first_key_value()) {
             (None, None) => return Captured::End,
             (Some((key, value)), kept) if kept.is_none_or(|(kept, _)| key < kept) => {
@@ -85,30 +85,30 @@ mod tests {
     fn capture_ignores_concurrent_changes() {
         for seed in 0..200 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
-            let mut below = |limit: u64| rng.next_u64() % limit;
-            let mut map: BTreeMap<u64, u64> = (0..below(20)).map(|_| (below(30), below(100))).collect();
-            let begun: Vec<(u64, u64)> = map.iter().map(|(key, value)| (*key, *value)).collect();
+            let mut random = |limit: u64| rng.next_u64() % limit;
+            let mut map: BTreeMap<u64, u64> = (0..random(20)).map(|_| (random(30), random(100))).collect();
+            let expected: Vec<(u64, u64)> = map.iter().map(|(key, value)| (*key, *value)).collect();
             let mut capture = Capture::begin();
             let mut taken = Vec::new();
             loop {
-                for _ in 0..below(4) {
-                    let key = below(30);
+                for _ in 0..random(4) {
+                    let key = random(30);
                     capture.keep(&key, || map.get(&key).copied());
-                    match below(3) {
+                    match random(3) {
                         0 => drop(map.remove(&key)),
-                        _ => drop(map.insert(key, below(100))),
+                        _ => drop(map.insert(key, random(100))),
                     }
                 }
-                let before = taken.len();
+                let len_before = taken.len();
                 match capture
                     .step(|from| map.range((from, Bound::Unbounded)).next(), |key, value| taken.push((*key, *value)))
                 {
-                    Captured::Taken => assert_eq!(taken.len(), before + 1),
-                    Captured::Skipped => assert_eq!(taken.len(), before),
+                    Captured::Taken => assert_eq!(taken.len(), len_before + 1),
+                    Captured::Skipped => assert_eq!(taken.len(), len_before),
                     Captured::End => break,
                 }
             }
-            assert_eq!(taken, begun, "seed {seed}");
+            assert_eq!(taken, expected, "seed {seed}");
         }
     }
 }

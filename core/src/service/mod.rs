@@ -53,7 +53,7 @@ pub struct Applied<'a> {
     pub index: Index,
     /// The request's position in the batch.
     pub position: u32,
-    /// Log time. It never goes back, and runs ahead of real time only by the rate error of the clocks.
+    /// Log time. It never goes back, and runs faster than real time only as far as the clocks drift.
     pub log_time: Time,
     /// The sender of the request. Write permissions are checked here, so that all replicas make the same decision.
     pub caller: CallerRef<'a>,
@@ -109,7 +109,7 @@ pub struct KeyRange {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EventCursor {
     pub revision: Revision,
-    /// How many changes of that revision are read already.
+    /// How many changes of that revision have already been read.
     pub offset: u64,
 }
 
@@ -147,8 +147,8 @@ pub trait Service {
     /// the settings change.
     fn configure(&mut self, _configuration: &Configuration) {}
 
-    /// The number of the current state. It never decreases, and grows with every request that changes what clients can
-    /// read. A service without revisions returns `Revision(0)`.
+    /// The revision of the current state. It never decreases, and grows with every request that changes what clients
+    /// can read. A service without revisions returns `Revision(0)`.
     fn revision(&self) -> Revision;
 
     /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
@@ -199,7 +199,7 @@ pub trait Service {
         false
     }
 
-    /// The keys of a watch, or the reason why it is refused. A service without events refuses all watches.
+    /// The keys that a watch covers, or the reason why it is refused. A service without events refuses all watches.
     fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
         Err(RequestError::Invalid("this service has nothing to watch".to_string()))
     }
@@ -246,9 +246,9 @@ pub trait Service {
     /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
     fn fingerprint(&self) -> u64;
 
-    /// Starts a snapshot: [`Service::snapshot_next`] returns the state of this moment, regardless of later changes.
-    /// Takes constant time for any size of the state. There is one snapshot at a time; a new one replaces an unfinished
-    /// one.
+    /// Starts a snapshot: [`Service::snapshot_next`] returns the state as it is now, regardless of later changes.
+    /// Takes constant time, whatever the state's size. There is one snapshot at a time; a new one replaces an
+    /// unfinished one.
     fn snapshot_begin(&mut self);
 
     /// Appends the next part of the snapshot to `part`: a unit for [`Service::restore`], such as one key with its

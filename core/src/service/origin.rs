@@ -10,7 +10,7 @@ use core::ops::Range;
 pub const RESTORE_GAP: u64 = 1 << 32;
 
 /// Plausible clock readings, in microseconds since 1970: from 2025 to 2219. The upper bound leaves room for 2^50 more
-/// numbers below 2^53, the limit for exact integers in JSON parsers.
+/// revisions or ids below 2^53, the limit for exact integers in JSON parsers.
 const PLAUSIBLE: Range<u64> = 1_735_689_600_000_000..(1 << 53) - (1 << 50);
 
 /// The number at which revisions and ids start, derived from the clock. `None` if the clock is implausible, or is
@@ -50,7 +50,7 @@ impl Origin {
         matches!(self, Origin::Waiting { .. })
     }
 
-    /// The `index` part of the id of a session that is registered at log index `at`.
+    /// The `index` field of the session id for a session registered at log index `at`.
     pub(crate) fn session_index(self, at: Index) -> Index {
         match self {
             Origin::Started { index, first } => Index(first + (at.0 - index.0)),
@@ -67,7 +67,7 @@ impl Origin {
         }
     }
 
-    /// Decodes the origin from a snapshot taken at `applied`. Returns `None` if no replica can have written these
+    /// Decodes the origin from a snapshot taken at `applied`. Returns `None` if no replica could have written these
     /// values.
     pub(crate) fn from_words([index, number]: [u64; 2], applied: Index) -> Option<Self> {
         match Index(index) {

@@ -1,11 +1,11 @@
 //! Snapshot encoding: the whole replicated state as a stream of bytes, produced in small steps while new batches are
-//! applied, and restored from it.
+//! applied. A [`Restorer`] rebuilds the state from such a stream.
 //!
 //! ```text
 //! stream   part, part, part, ...                     cut into blocks of a fixed size
-//! part     length 4, then that many bytes
+//! part     a 4-byte length, then that many bytes
 //! first    the head: index, log time, the configuration at that index, and the next one if already logged; each with
-//!          its voting disks and their addresses, if a configuration change has named them
+//!          its voting disks and their addresses, if a configuration change has specified them
 //! then     sessions with their replies, then the service's own parts
 //! ```
 //! The stream depends only on the state at its index. So replicas that take a snapshot at the same index produce the
@@ -90,7 +90,7 @@ const GENESIS: Details = (Epoch::ZERO, level::FIRST_LEVEL, Vec::new(), Vec::new(
 pub struct Snapshotter {
     index: Index,
     state_hash: u64,
-    /// Encoded bytes that are not returned yet.
+    /// Encoded bytes that have not been returned yet.
     stream: Vec<u8>,
     ended: bool,
 }
@@ -167,7 +167,7 @@ fn push_part(stream: &mut Vec<u8>, make: impl FnOnce(&mut Vec<u8>) -> Captured) 
     captured
 }
 
-/// Restores a state from a snapshot, separately from the current state.
+/// Builds a new state from a snapshot, leaving the current state untouched.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restorer<S> {
     machine: Machine<S>,

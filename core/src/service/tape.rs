@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// A service that records each execution. It appends the request to a list, and replies with the list's length. The
-/// reply is padded with 100 bytes times the value of the request's first byte.
+/// reply is padded with 100 * n bytes, where n is the request's first byte.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Tape(pub Vec<Vec<u8>>);
 

@@ -30,18 +30,18 @@ pub enum Encoded<'e> {
 }
 
 /// Bytes of one scratch allocation.
-const SCRATCH: usize = 16 << 10;
+const SCRATCH_LEN: usize = 16 << 10;
 /// Free bytes reserved before each frame is encoded: enough for any header that contains no list.
 const FRAME_ROOM: usize = 512;
 /// Most headers fit into this many bytes. They are first encoded on the stack, which is faster than appending byte by
 /// byte.
-const SHORT: usize = 64;
-/// Payloads up to this size are copied behind the header: cheaper than one more entry of a vectored write.
+const SHORT_HEADER_MAX: usize = 64;
+/// Payloads up to this size are copied in after the header, which is cheaper than one more entry in a vectored write.
 const COPY_MAX: usize = 256;
 
 impl Default for Encoder {
     fn default() -> Self {
-        Self { scratch: BytesMut::with_capacity(SCRATCH), chunks: Vec::new() }
+        Self { scratch: BytesMut::with_capacity(SCRATCH_LEN), chunks: Vec::new() }
     }
 }
 
@@ -50,17 +50,17 @@ impl Encoder {
     /// The replica keeps peer messages below that limit, and the service keeps replies below it; a client's request may
     /// have any size.
     pub fn encode<M: Framed>(&mut self, message: &M) -> Result<&[Bytes], FrameError> {
-        self.fill(message)?;
-        Ok(self.share())
+        self.encode_frame(message)?;
+        Ok(self.finish_chunks())
     }
 
     /// Like [`Encoder::encode`], for a message with one recipient.
     pub fn encode_for_one<M: Framed>(&mut self, message: &M) -> Result<Encoded<'_>, FrameError> {
-        self.fill(message)?;
-        Ok(if self.chunks.is_empty() { Encoded::Piece(&self.scratch) } else { Encoded::Chunks(self.share()) })
+        self.encode_frame(message)?;
+        Ok(if self.chunks.is_empty() { Encoded::Piece(&self.scratch) } else { Encoded::Chunks(self.finish_chunks()) })
     }
 
-    fn share(&mut self) -> &[Bytes] {
+    fn finish_chunks(&mut self) -> &[Bytes] {
         if !self.scratch.is_empty() {
             self.chunks.push(self.scratch.split().freeze());
         }
@@ -68,26 +68,26 @@ impl Encoder {
     }
 
     /// Encodes one frame, replacing the previous frame in the encoder.
-    fn fill<M: Framed>(&mut self, message: &M) -> Result<(), FrameError> {
+    fn encode_frame<M: Framed>(&mut self, message: &M) -> Result<(), FrameError> {
         self.chunks.clear();
         self.scratch.clear();
         let mut payloads = Payloads::default();
         let header = message.to_header(&mut |payload| payloads.push(payload));
-        let payload = payloads.iter().fold(0, |sum: usize, payload| sum.saturating_add(payload.len()));
+        let payload_len = payloads.iter().fold(0, |sum: usize, payload| sum.saturating_add(payload.len()));
         // Lengths in the header have 32 bits, so the total is checked before they are used.
-        Head::check_lengths::<M>(0, payload, M::FRAME_MAX)?;
+        Head::check_lengths::<M>(0, payload_len, M::FRAME_MAX)?;
 
         self.scratch.reserve(FRAME_ROOM);
         self.scratch.extend_from_slice(&[0; HEAD_LEN]);
-        let mut short = [0; SHORT];
-        match postcard::to_slice(&header, &mut short) {
+        let mut stack_buffer = [0; SHORT_HEADER_MAX];
+        match postcard::to_slice(&header, &mut stack_buffer) {
             Ok(bytes) => self.scratch.extend_from_slice(bytes),
             Err(_) => {
                 postcard::serialize_with_flavor(&header, Append(&mut self.scratch)).expect("headers are plain data");
             }
         }
-        let header = self.scratch.len() - HEAD_LEN;
-        Head::check_lengths::<M>(header, payload, M::FRAME_MAX)?;
+        let header_len = self.scratch.len() - HEAD_LEN;
+        Head::check_lengths::<M>(header_len, payload_len, M::FRAME_MAX)?;
 
         // One contiguous piece is hashed in a single call.
         let mut payloads = payloads.iter().peekable();
@@ -100,7 +100,7 @@ impl Encoder {
             let more = payloads.clone().map(|payload| &payload[..]);
             checksum(&iter::once(&self.scratch[HEAD_LEN..]).chain(more).collect::<Vec<_>>())
         };
-        let bytes = Head { kind: M::KIND, header, payload, body_checksum }.encode();
+        let bytes = Head { kind: M::KIND, header: header_len, payload: payload_len, body_checksum }.encode();
         self.scratch[..HEAD_LEN].copy_from_slice(&bytes);
         payloads.for_each(|payload| self.append_payload(payload));
         Ok(())

@@ -41,7 +41,7 @@ pub enum FrameError {
     HeadChecksum,
     /// The kind byte is unknown, or the reserved byte after it is not zero.
     UnknownKind(u8, u8),
-    /// The frame carries another kind of message than this port expects.
+    /// The frame carries a different kind of message than this port expects.
     WrongKind { expected: Kind, actual: Kind },
     /// The frame is over the size limit.
     TooLarge {
@@ -77,7 +77,7 @@ pub enum FrameError {
     Piece,
     /// The input ends within the frame.
     Truncated,
-    /// The input goes on after the frame.
+    /// The input has bytes left after the frame.
     Trailing { bytes: usize },
 }
 
@@ -113,7 +113,7 @@ impl fmt::Display for FrameError {
 
 impl core::error::Error for FrameError {}
 
-/// The frame checksum of `pieces` as one sequence: the low half of its 64-bit XXH3.
+/// The frame checksum of the concatenated `pieces`: the low half of the 64-bit XXH3.
 pub fn checksum(pieces: &[&[u8]]) -> u32 {
     if let [piece] = pieces {
         return xxh3_64(piece) as u32;
@@ -287,7 +287,7 @@ impl<M: Framed> FrameReader<M> {
         result.inspect_err(|error| self.failed = Some(*error))
     }
 
-    /// Number of bytes received of the unfinished frame.
+    /// Number of bytes of the unfinished frame received so far.
     pub fn pending(&self) -> usize {
         self.head_len + self.header.len() + self.payload.len()
     }
@@ -297,7 +297,7 @@ impl<M: Framed> FrameReader<M> {
         self.header.capacity() + self.payload.capacity()
     }
 
-    /// Starts a frame. Most frames arrive in one piece and skip the buffers.
+    /// Starts reading a new frame. Most frames arrive in one piece and skip the buffers.
     fn read_whole(&mut self, bytes: &mut &[u8], payloads: &mut SmallPayloads) -> Result<Option<M>, FrameError> {
         let Some((head, rest)) = bytes.split_first_chunk::<HEAD_LEN>() else { return self.advance(bytes, payloads) };
         let head = Head::decode::<M>(head, self.limit)?;

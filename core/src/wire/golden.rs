@@ -17,7 +17,7 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
         if bytes.len() >= 150 {
             continue;
         }
-        let name: String = text_of(message).chars().take_while(|c| c.is_alphanumeric()).collect();
+        let name: String = debug_from_variant(message).chars().take_while(|c| c.is_alphanumeric()).collect();
         text += &format!("{name} {}\n", hex(&bytes[..HEAD_LEN]));
         for row in bytes[HEAD_LEN..].chunks(40) {
             text += &format!("  {}\n", hex(row));
@@ -27,7 +27,7 @@ fn check<M: Framed + Debug>(messages: &[M], expected: &Expect) {
 }
 
 /// The debug form of a message, starting at the name of its variant.
-fn text_of(message: &impl Debug) -> String {
+fn debug_from_variant(message: &impl Debug) -> String {
     let text = format!("{message:?}");
     let body = text.split_once("body: ").map_or(&*text, |(_, body)| body);
     body.trim_start_matches("Admin(").into()

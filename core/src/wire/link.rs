@@ -28,7 +28,7 @@ const WANTS_ACK: u8 = 1;
 const HAS_BACKLOG: u8 = 2;
 const IS_ACK: u8 = 4;
 const PIECE_HEAD_LEN: usize = 6;
-/// The answer to a piece that wants an ack. It goes to the socket at once.
+/// The answer to a piece that asks for an ack. It goes to the socket at once.
 pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
 /// The maximum size of a piece, and the maximum bytes between two acks.
@@ -42,7 +42,7 @@ pub const OUTBOX_MAX: usize = 64 << 20;
 /// The bulk frames that wait for one link. `T` is the driver's handle of a frame.
 #[derive(Clone, Debug)]
 pub struct Outbox<T> {
-    /// Each frame with its length.
+    /// The queued frames, each with its length.
     frames: VecDeque<(T, usize)>,
     /// Bytes of the first frame that have been sent.
     offset: usize,
@@ -148,13 +148,13 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece is complete, with at least one of these flags. The driver sends [`PIECE_ACK`] if the piece asks for an
-    /// ack.
+    /// A piece that has at least one of these flags set has fully arrived. The driver sends [`PIECE_ACK`] if the piece
+    /// asks for an ack.
     Piece {
         wants_ack: bool,
         has_backlog: bool,
     },
-    /// The driver calls [`Outbox::acked`].
+    /// The peer has acknowledged a piece. The driver calls [`Outbox::acked`].
     Ack,
 }
 
@@ -256,18 +256,18 @@ mod tests {
     fn heartbeat_overtakes_ordered_bulk_frames() {
         let heartbeat = PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1) };
         let bulk = [entries(1 << 20), entries(10), entries(100_000)];
-        for step in [1, 7, 1 << 20] {
+        for chunk_len in [1, 7, 1 << 20] {
             let (mut outbox, mut reader) = (Outbox::new(&Options::default()), LinkReader::default());
             for frame in bulk.iter().map(frame) {
                 assert!(outbox.push(frame.clone(), frame.len()));
             }
             let (mut now, mut messages) = (Time::ZERO, Vec::new());
             let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
-            assert!(stream.len() < 40_000, "{} bytes before the first echo", stream.len());
+            assert!(stream.len() < 40_000, "{} bytes before the first ack", stream.len());
             while !stream.is_empty() {
                 // Enough time passes for the send window's base delay to expire several times.
                 now = now + Span::millis(300);
-                for mut bytes in stream.chunks(step) {
+                for mut bytes in stream.chunks(chunk_len) {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                         match received {
                             Received::Message(message) => messages.push(message),

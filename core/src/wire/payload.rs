@@ -97,7 +97,7 @@ impl Framed for ClientResponse {
     }
 }
 
-/// Passes on a payload and returns its length. The encoder refuses frames whose lengths do not fit into 32 bits.
+/// Passes `bytes` to `payload` and returns their length. The encoder refuses frames whose lengths exceed 32 bits.
 fn length<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> Result<u32, Infallible> {
     payload(bytes);
     Ok(bytes.len() as u32)

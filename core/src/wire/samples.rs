@@ -16,9 +16,9 @@ use bytes::Bytes;
 pub(super) const VIEW: View = View { round: 300, node: NodeId(2) };
 const SESSION: SessionId = SessionId { index: Index(1000), position: 3 };
 
-pub(super) fn batch(payload: usize) -> Batch {
+pub(super) fn batch(payload_len: usize) -> Batch {
     let mut builder = BatchBuilder::default();
-    let payload = Bytes::from(vec![b'x'; payload]);
+    let payload = Bytes::from(vec![b'x'; payload_len]);
     builder.push(&Command::Request { session: SESSION, sequence: Sequence(2), acked: Sequence(1), payload });
     builder.finish(Stamp::without_leader(Time(1)))
 }
@@ -104,18 +104,18 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         },
         PeerMessage::Entries { nonce: request_id, leading: None, entries: vec![] },
     ];
-    [first, later_peer_messages(request_id)].concat()
+    [first, remaining_peer_messages(request_id)].concat()
 }
 
-fn later_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
+fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
     let (index, digest, commit_index) = (Index(5), Digest(9), Index(4));
-    let terms = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
+    let options = ForwardOptions { view: VIEW, is_urgent: true, timeouts: vec![0, 7000, u32::MAX] };
     let caller = Caller::at(([10, 0, 0, 7], 4100).into());
     let forwarded = ForwardedChange { nonce: request_id, view: VIEW, caller, change: Box::new(change()), force: true };
     let probe = Probe { incarnation: request_id.0, sent: Time(1 << 40), chosen: index };
     vec![
         PeerMessage::Delegate { view: VIEW, index, batch: batch(3), commit_index },
-        PeerMessage::Forward { nonce: request_id, batch: batch(3), terms: Box::new(terms) },
+        PeerMessage::Forward { nonce: request_id, batch: batch(3), terms: Box::new(options) },
         PeerMessage::Forwarded {
             nonce: request_id,
             outcome: ForwardOutcome::Placed { index: Index(5), digest: Digest(9), at: 1, first: 2, count: 3 },

@@ -38,7 +38,7 @@ fn read_error<M: Framed + Debug>(bytes: &[u8]) -> FrameError {
     let error = loop {
         match reader.read(&mut rest, &mut payloads) {
             Ok(Some(_)) => {}
-            Ok(None) => panic!("all of it was taken"),
+            Ok(None) => panic!("all bytes were consumed without an error"),
             Err(error) => break error,
         }
     };
@@ -61,22 +61,22 @@ fn check_round_trip<M: Framed + PartialEq + Debug>(messages: &[M]) {
         stream.extend_from_slice(&bytes);
     }
     // Read the stream in parts of every size up to a few heads, then in parts that hold many frames.
-    for part in (1..64).chain([1000, 5000, stream.len()]) {
+    for part_len in (1..64).chain([1000, 5000, stream.len()]) {
         let (mut reader, mut payloads) = (FrameReader::<M>::default(), SmallPayloads::default());
         let mut read = Vec::new();
-        for mut bytes in stream.chunks(part) {
+        for mut bytes in stream.chunks(part_len) {
             while let Some(message) = reader.read(&mut bytes, &mut payloads).unwrap() {
                 read.push(message);
             }
         }
         assert_eq!(reader.pending(), 0);
-        assert_eq!(read, messages, "in parts of {part}");
+        assert_eq!(read, messages, "in parts of {part_len}");
     }
 }
 
-/// Checks that the samples include every variant: a variant number one higher must not decode. (Zero bytes are a valid
-/// encoding of any field.) In the header, the variant follows `prefix`.
-fn check_complete<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
+/// Checks that the samples include every variant: the next higher variant number must not decode. (All-zero bytes are a
+/// valid encoding of any field.) In the header, the variant follows `prefix`.
+fn check_all_variants<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
     let variants: Vec<u8> =
         messages.iter().filter_map(|message| Some(encode(message)[HEAD_LEN..].strip_prefix(prefix)?[0])).collect();
     let last = *variants.iter().max().unwrap();
@@ -90,12 +90,12 @@ fn check_complete<M: Framed + Debug>(messages: &[M], prefix: &[u8]) {
 
 #[test]
 fn every_variant_has_a_sample() {
-    check_complete(&peer_messages(), &[]);
+    check_all_variants(&peer_messages(), &[]);
     let requests: Vec<_> = requests().into_iter().map(|request| ClientRequest::new(0, request.body)).collect();
-    check_complete(&requests, &[0, 0]);
+    check_all_variants(&requests, &[0, 0]);
     let admin = encode(&ClientRequest::new(0, Admin::Status));
-    check_complete(&requests, &admin[HEAD_LEN..][..3]);
-    check_complete(&responses(), &[]);
+    check_all_variants(&requests, &admin[HEAD_LEN..][..3]);
+    check_all_variants(&responses(), &[]);
 }
 
 #[test]
@@ -112,18 +112,18 @@ fn check_damage<M: Framed + PartialEq + Debug>(messages: &[M]) {
         if bytes.len() > 20_000 {
             continue;
         }
-        let refused = |bytes: Vec<u8>, what: &str| {
+        let assert_refused = |bytes: Vec<u8>, what: &str| {
             let result = decode_frame::<M>(&Bytes::from(bytes));
             assert!(result.is_err(), "{message:?} with {what} became {result:?}");
         };
         for end in 0..bytes.len() {
-            refused(bytes[..end].to_vec(), "its end cut off");
+            assert_refused(bytes[..end].to_vec(), "its end cut off");
         }
-        refused([&bytes[..], &[0]].concat(), "a byte more");
+        assert_refused([&bytes[..], &[0]].concat(), "an extra byte");
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            refused(damaged, "a bit flipped");
+            assert_refused(damaged, "a bit flipped");
         }
     }
 }
@@ -229,22 +229,22 @@ fn each_invalid_head_has_its_own_error() {
 fn oversized_frame_is_rejected_by_reader_and_encoder() {
     let error = read_error::<ClientRequest>(&head_of(2, 20, 100_000_000));
     expect!["a frame of 100000040 bytes is over the limit of 2162688"].assert_eq(&error.to_string());
-    let mut tight = FrameReader::<ClientRequest>::new(99);
-    let error = tight.read(&mut head_of(2, 20, 60).as_slice(), &mut SmallPayloads::default()).unwrap_err();
+    let mut limited_reader = FrameReader::<ClientRequest>::new(99);
+    let error = limited_reader.read(&mut head_of(2, 20, 60).as_slice(), &mut SmallPayloads::default()).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: 99, actual: 100 });
 
     let mut encoder = Encoder::default();
-    let write =
+    let read =
         |length| ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![0; length]) });
     let limit = ClientRequest::FRAME_MAX;
-    let error = encoder.encode(&write(limit)).unwrap_err();
+    let error = encoder.encode(&read(limit)).unwrap_err();
     assert_eq!(error, FrameError::TooLarge { limit: limit as u64, actual: limit as u64 + 20 });
     let entries = (0..300_000).map(|index| (Index(index), Batch::noop())).collect();
     let entries = PeerMessage::Entries { nonce: (Incarnation(1), 1), leading: None, entries };
     let error = encoder.encode(&entries).err().unwrap();
     assert!(matches!(error, FrameError::HeaderTooLarge { limit: 0x10_0000, .. }), "{error}");
     let small = ClientRequest::new(1, Body::Hello);
-    assert_eq!(encoder.encode(&small).unwrap().concat(), encode(&small), "a refusal leaves nothing behind");
+    assert_eq!(encoder.encode(&small).unwrap().concat(), encode(&small), "an error leaves no bytes in the encoder");
 }
 
 #[test]
@@ -278,6 +278,6 @@ fn unicast_and_broadcast_encodings_are_equal() {
             Encoded::Piece(piece) => piece.to_vec(),
             Encoded::Chunks(chunks) => chunks.concat(),
         };
-        assert_eq!(bytes, encode(&request), "{length} bytes, and nothing of those before");
+        assert_eq!(bytes, encode(&request), "{length} bytes, with no leftovers from earlier frames");
     }
 }

@@ -22,8 +22,8 @@ impl BackupFilter {
     /// Takes the next bytes of the snapshot, and returns the next bytes of the backup.
     pub fn take(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
         self.stream.extend_from_slice(bytes);
-        let (mut kept, mut read) = (Vec::new(), 0);
-        while let Some((length, rest)) = self.stream[read..].split_first_chunk() {
+        let (mut kept, mut consumed) = (Vec::new(), 0);
+        while let Some((length, rest)) = self.stream[consumed..].split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             if !(1..=SNAPSHOT_PART_MAX).contains(&length) {
                 return Err(SnapshotError);
@@ -38,11 +38,11 @@ impl BackupFilter {
                     SnapshotPart::Other => true,
                 };
             if is_kept {
-                kept.extend_from_slice(&self.stream[read..read + 4 + length]);
+                kept.extend_from_slice(&self.stream[consumed..consumed + 4 + length]);
             }
-            read += 4 + length;
+            consumed += 4 + length;
         }
-        self.stream.drain(..read);
+        self.stream.drain(..consumed);
         Ok(kept)
     }
 

@@ -76,12 +76,12 @@ pub fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Appends integers of 64 bits.
+/// Appends 64-bit integers.
 pub fn push_words<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
     out.extend_from_slice(word_bytes(words).as_flattened());
 }
 
-/// Appends a tag and integers.
+/// Appends a tag byte, followed by 64-bit integers.
 pub fn push_numbers<const N: usize>(out: &mut Vec<u8>, tag: u8, numbers: [u64; N]) {
     out.push(tag);
     push_words(out, numbers);

@@ -14,7 +14,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! Programs that talk to a running cluster want the crate `iosdb-client` instead. [`text`] parses the commands that
+//! Programs that talk to a running cluster should use `iosdb-client` instead. [`text`] parses the commands that
 //! people type, and [`recipes`] builds locks, elections and semaphores from requests.
 //!
 //! # Data model

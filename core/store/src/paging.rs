@@ -1,4 +1,4 @@
-//! Pagination of long ranges: a reply has a bounded size and names the key at which to continue.
+//! Pagination of long ranges: a reply has a bounded size and includes the key at which to continue.
 
 use super::{
     Operation, OperationReply, Range, Reply,
@@ -11,7 +11,7 @@ use iosdb_core::Revision;
 /// The request for the rest of a range, if `reply` contains only the first part of it. `revision` is the revision of
 /// the reply: the rest is read at that revision, whatever has changed since.
 ///
-/// Returns `None` if the range is complete, if its own limit ended it, or if the request has other operations too.
+/// Returns `None` if the range is complete, if it has reached its own limit, or if the request has other operations.
 pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Bytes> {
     let mut operations = List::new(request).into_iter();
     let (Some(Some(Operation::Range(range))), None) = (operations.next(), operations.next()) else { return None };
@@ -22,7 +22,7 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
     }
     let limit = match range.limit {
         u32::MAX => u32::MAX,
-        limit => limit.checked_sub(u32::try_from(found.count).ok()?).filter(|left| *left > 0)?,
+        limit => limit.checked_sub(u32::try_from(found.count).ok()?).filter(|rest| *rest > 0)?,
     };
     let at = if range.at == Revision(0) { revision } else { range.at };
     encode(&[Operation::Range(Range { keys: range.keys.starting_at(found.next), at, limit, ..range })]).ok()
@@ -31,7 +31,7 @@ pub fn next_page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Byt
 /// Whether the result of any range among these operations stops short of the range's limit because the reply is full.
 /// This happens only in read-only requests.
 pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationReply<'_>]) -> bool {
-    operations.into_iter().flatten().zip(outcomes).any(|both| match both {
+    operations.into_iter().flatten().zip(outcomes).any(|pair| match pair {
         (Operation::Range(range), OperationReply::Found(found)) => found.more && found.count < u64::from(range.limit),
         (Operation::If { then, otherwise, .. }, OperationReply::Branch { held, outcomes }) => {
             is_truncated(if *held { then } else { otherwise }, outcomes)

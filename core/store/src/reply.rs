@@ -3,7 +3,7 @@
 //! ```text
 //! reply    00  outcome*                                        one for each operation, in their order
 //!          01  error                                         the request was refused and changed nothing
-//!          02  done u8  held u8                                brief form of one of these
+//!          02  done u8  held u8                                brief form of either of the above
 //! outcome  01  count u64  entry*  more u8  next                range
 //!          02  entry*                                          put; the previous entry, if it was asked for
 //!          03  count u64  entry*  more u8  next                delete; the deleted entries, if they were asked for
@@ -17,14 +17,14 @@
 //!          0b                                                  done, without a result
 //! entry    key  value  created u64  modified u64  version u64  lease u64
 //! ```
-//! A list has a length (u32) in bytes before it.
+//! A list is prefixed with its length in bytes (u32).
 
 use super::codec::{Codec, Cursor, List, push_bytes, push_words};
 use alloc::{boxed::Box, vec::Vec};
 use core::fmt;
 use iosdb_core::{LeaseId, Revision, Span};
 
-/// Maximum bytes of entries in one reply. A range that does not fit names the key at which to continue.
+/// Maximum bytes of entries in one reply. A range that does not fit returns the key at which to continue.
 pub const REPLY_MAX: usize = 2 << 20;
 /// Maximum number of keys that one request visits, with all its ranges, conditions and deletions.
 pub(super) const REQUEST_VISITED_MAX: usize = 100_000;
@@ -90,14 +90,14 @@ impl Codec<'_> for Metadata {
 /// The result of one operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OperationReply<'a> {
-    /// Range: the keys.
+    /// Range: the keys that were found.
     Found(Found<'a>),
     /// Put: the value was written.
     Written {
         /// The previous entry, if it was requested and existed.
         previous: Option<Pair<'a>>,
     },
-    /// Delete: these keys do not exist any more.
+    /// Delete: the keys that were deleted.
     Deleted(Found<'a>),
     /// Increment: the new value.
     Number(i64),
@@ -113,7 +113,7 @@ pub enum OperationReply<'a> {
         lease: LeaseId,
         ttl: Span,
     },
-    /// Leases refreshed: the time to live of each, and 0 if it does not exist.
+    /// Leases refreshed: the time to live of each, or 0 if it does not exist.
     Refreshed(List<'a, Span>),
     Lease {
         lease: LeaseId,
@@ -127,7 +127,7 @@ pub enum OperationReply<'a> {
         /// Whether more leases follow these.
         more: bool,
     },
-    /// Revocation, compaction, or a raised revision.
+    /// An operation without a result, such as a revocation, a compaction or raising the revision.
     Done,
 }
 
@@ -182,7 +182,7 @@ pub enum ExecutionError {
     DuplicateKey(Box<[u8]>),
     /// The put asks to keep the value or lease of a key that does not exist.
     KeyNotFound(Box<[u8]>),
-    /// The value of this key is not a decimal number of 64 bits.
+    /// The value of this key is not a 64-bit decimal integer.
     NotANumber(Box<[u8]>),
     /// The result of the increment overflows 64 bits.
     Overflow(Box<[u8]>),
@@ -308,16 +308,16 @@ impl<'a> Reply<'a> {
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeReplyError> {
         let mut from = Cursor::new(bytes);
         let reply = match from.u8() {
-            Some(OUTCOMES) => outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
+            Some(OUTCOMES) => decode_outcomes(&mut from, super::request::DEPTH_MAX).map(Reply::Outcomes),
             Some(REFUSED) => ExecutionError::decode(&mut from).map(Reply::Refused),
-            Some(BRIEF) => brief(&mut from).map(Reply::Brief),
+            Some(BRIEF) => decode_brief(&mut from).map(Reply::Brief),
             _ => None,
         };
         reply.filter(|_| from.is_empty()).ok_or(DecodeReplyError)
     }
 }
 
-fn brief(from: &mut Cursor<'_>) -> Option<Brief> {
+fn decode_brief(from: &mut Cursor<'_>) -> Option<Brief> {
     match (from.flag()?, from.flag()?) {
         (true, held) => Some(Brief::Done { held }),
         (false, false) => Some(Brief::Refused),
@@ -338,44 +338,44 @@ pub(super) fn abridge(reply: &[u8], brief: &mut Vec<u8>) {
 }
 
 /// Decodes outcomes up to the end of the bytes. `depth` is the number of further nesting levels allowed for branches.
-fn outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<OperationReply<'a>>> {
+fn decode_outcomes<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<Vec<OperationReply<'a>>> {
     let mut outcomes = Vec::new();
     while !from.is_empty() {
-        outcomes.push(outcome(from, depth)?);
+        outcomes.push(decode_outcome(from, depth)?);
     }
     Some(outcomes)
 }
 
-fn outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<OperationReply<'a>> {
+fn decode_outcome<'a>(from: &mut Cursor<'a>, depth: usize) -> Option<OperationReply<'a>> {
     Some(match from.u8()? {
-        FOUND => OperationReply::Found(found(from)?),
-        WRITTEN => OperationReply::Written { previous: list(from)?.items().next() },
-        DELETED => OperationReply::Deleted(found(from)?),
+        FOUND => OperationReply::Found(decode_found(from)?),
+        WRITTEN => OperationReply::Written { previous: decode_list(from)?.items().next() },
+        DELETED => OperationReply::Deleted(decode_found(from)?),
         NUMBER => OperationReply::Number(from.u64()?.cast_signed()),
         NAMED => OperationReply::Named(from.bytes()?),
         BRANCH => OperationReply::Branch {
             held: from.flag()?,
-            outcomes: outcomes(&mut Cursor::new(from.bytes()?), depth.checked_sub(1)?)?,
+            outcomes: decode_outcomes(&mut Cursor::new(from.bytes()?), depth.checked_sub(1)?)?,
         },
         GRANTED => OperationReply::Granted { lease: LeaseId(from.u64()?), ttl: Span(from.u64()?) },
-        REFRESHED => OperationReply::Refreshed(list(from)?),
+        REFRESHED => OperationReply::Refreshed(decode_list(from)?),
         LEASE => OperationReply::Lease {
             lease: LeaseId(from.u64()?),
             ttl: Span(from.u64()?),
             left: Span(from.u64()?),
-            keys: list(from)?,
+            keys: decode_list(from)?,
         },
-        LEASES => OperationReply::Leases { more: from.flag()?, leases: list(from)? },
+        LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
         DONE => OperationReply::Done,
         _ => return None,
     })
 }
 
-fn found<'a>(from: &mut Cursor<'a>) -> Option<Found<'a>> {
-    Some(Found { count: from.u64()?, pairs: list(from)?, more: from.flag()?, next: from.bytes()? })
+fn decode_found<'a>(from: &mut Cursor<'a>) -> Option<Found<'a>> {
+    Some(Found { count: from.u64()?, pairs: decode_list(from)?, more: from.flag()?, next: from.bytes()? })
 }
 
-fn list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
+fn decode_list<'a, T: Codec<'a>>(from: &mut Cursor<'a>) -> Option<List<'a, T>> {
     Some(List::new(from.bytes()?)).filter(|list| list.is_valid())
 }
 
@@ -431,7 +431,7 @@ impl<'a> Writer<'a> {
         };
         self.reserve_bytes(pair.encoded_len())?;
         self.out.push(WRITTEN);
-        self.list(|writer| pair.encode(writer.out));
+        self.length_prefixed(|writer| pair.encode(writer.out));
         Ok(())
     }
 
@@ -457,12 +457,12 @@ impl<'a> Writer<'a> {
     /// Writes a branch of a transaction, with the outcomes that `write` adds.
     pub fn branch<T>(&mut self, held: bool, write: impl FnOnce(&mut Self) -> T) -> T {
         self.out.extend_from_slice(&[BRANCH, u8::from(held)]);
-        self.list(write)
+        self.length_prefixed(write)
     }
 
     pub fn refreshed(&mut self, ttls: impl Iterator<Item = Span>) {
         self.out.push(REFRESHED);
-        self.list(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
+        self.length_prefixed(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
     }
 
     pub fn lease<'k>(
@@ -472,7 +472,7 @@ impl<'a> Writer<'a> {
     ) -> Result<(), ExecutionError> {
         self.out.push(LEASE);
         push_words(self.out, [lease, ttl, left]);
-        self.list(|writer| {
+        self.length_prefixed(|writer| {
             keys.try_for_each(|key| {
                 writer.reserve_bytes(4 + key.len())?;
                 key.encode(writer.out);
@@ -483,14 +483,14 @@ impl<'a> Writer<'a> {
 
     pub fn leases(&mut self, mut leases: impl Iterator<Item = LeaseId>) {
         self.out.extend_from_slice(&[LEASES, 0]);
-        let more = self.out.len() - 1;
-        self.list(|writer| {
-            let fitting = writer.bytes_left / 8;
+        let more_offset = self.out.len() - 1;
+        self.length_prefixed(|writer| {
+            let count_max = writer.bytes_left / 8;
             let start = writer.out.len();
-            leases.by_ref().take(fitting).for_each(|lease| lease.encode(writer.out));
+            leases.by_ref().take(count_max).for_each(|lease| lease.encode(writer.out));
             writer.bytes_left -= writer.out.len() - start;
         });
-        self.out[more] = u8::from(leases.next().is_some());
+        self.out[more_offset] = u8::from(leases.next().is_some());
     }
 
     /// Starts a list of keys that were found, or deleted.
@@ -502,7 +502,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Prefixes the output of `write` with its length.
-    fn list<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
+    fn length_prefixed<T>(&mut self, write: impl FnOnce(&mut Self) -> T) -> T {
         let start = self.out.len();
         self.out.extend_from_slice(&[0; 4]);
         let result = write(self);
@@ -543,7 +543,7 @@ impl PairsWriter<'_, '_> {
         Ok(())
     }
 
-    /// Ends the list. `next` is the key at which to continue, if there are `more`.
+    /// Ends the list. `next` is the key at which to continue, if `more` is set.
     pub fn end(self, more: bool, next: &[u8]) {
         let out = &mut *self.writer.out;
         let length = u32::try_from(out.len() - self.start - 12).expect("replies are bounded far below 4 GiB");

@@ -20,8 +20,8 @@
 //! relation   = | != | < | >
 //! ```
 //! A condition on a prefix must hold for every key that begins with it. A missing key has no value, and all its numbers
-//! are 0. All conditions are evaluated before anything is written. `if` extends to the end of the line; `end` ends it
-//! earlier. Its branches may hold further transactions, and `else` belongs to the nearest `if`.
+//! are 0. All conditions are evaluated before anything is written. `if` extends to `end`, or else to the end of the
+//! line. Its branches may contain nested transactions, and `else` belongs to the nearest `if`.
 //!
 //! # Words
 //! Words are separated by spaces. A word that starts with a quote ends with the next quote of the same kind, and may
@@ -33,7 +33,7 @@
 //! a semicolon, words with invisible characters, such as a tab or a carriage return, and, within a transaction, `else`
 //! and `end`.
 //!
-//! Options, such as `--prefix`, are typed as in the same commands of `ios`. In quotes they are data.
+//! Options, such as `--prefix`, are the same as in the corresponding `ios` commands. In quotes they are data.
 //! `set` is an alias of `put`, `del` and `rm` are aliases of `delete`, and `list` is an alias of `ls`.
 
 mod commands;
@@ -52,7 +52,7 @@ use commands::{Word, format_outcomes, format_pairs};
 use core::fmt;
 use iosdb_core::{Revision, service::Access};
 
-/// The error for a line that is not a command, with advice. Nothing in the line is executed.
+/// The error for an invalid line, with a hint on how to fix it. Nothing in the line is executed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InvalidCommand(pub String);
 
@@ -117,7 +117,7 @@ pub fn format_reply(request: &[u8], reply: &[u8]) -> Result<Vec<u8>, Vec<u8>> {
     if is_complete { Ok(text) } else { Err(text) }
 }
 
-/// If a reply contains only the first part of a range: that part as text, and the request for the rest.
+/// If a reply contains only the first part of a range, returns that part as text, and the request for the rest.
 pub fn page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Page> {
     let next = paging::next_page(request, revision, reply)?;
     let Some(Some(Operation::Range(range))) = List::new(request).into_iter().next() else { return None };

@@ -1,13 +1,13 @@
-//! Watches: the changes of some keys, read from the history.
+//! Watches: the changes to a set of keys, read from the history.
 //!
 //! ```text
 //! watch   keys  flags u8                                  1: previous entries, 2: no writes, 4: no deletions, 8: stale
 //! events  event*                                          in the order of their revisions
 //! event   revision u64  entry  deleted u8  entry*         the second list holds the previous entry
 //! ```
-//! A watch is a position in the history, not a queue: a member asks the store for the events from a revision on, and
-//! also gets the revision at which to continue. So a watch survives a snapshot restore, and a slow watcher needs no
-//! buffer.
+//! A watch is a position in the history, not a queue: a member asks the store for the events starting at a revision,
+//! and also gets the revision at which to continue. So a watch survives a snapshot restore, and a slow watcher needs
+//! no buffer.
 
 use crate::{
     Keys, List, Pair,
@@ -38,12 +38,12 @@ pub struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    /// All changes of these keys.
+    /// A watch for all changes to these keys.
     pub const fn new(keys: Keys<'a>) -> Self {
         Self { keys, previous: false, no_puts: false, no_deletes: false, stale: false }
     }
 
-    /// The request to send.
+    /// Encodes the watch as a request.
     pub fn to_bytes(&self) -> Bytes {
         encode_list(&[*self]).into()
     }

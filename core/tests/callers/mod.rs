@@ -1,4 +1,4 @@
-//! The caller of a request reaches the service on every member: through forwarding, and after a restart.
+//! The caller of a request reaches the service on every member: even when it is forwarded, or after a restart.
 
 use bytes::Bytes;
 use iosdb_core::{

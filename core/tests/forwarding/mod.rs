@@ -48,7 +48,7 @@ impl StepObserver for Refusals {
     fn observe(&mut self, step: &NodeStep<'_>) {
         for output in step.outputs {
             match output {
-                Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("it was refused"),
+                Output::Note(Note::Executed { sequence: Sequence(2), .. }) => panic!("a refused write was executed"),
                 Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => self.0.push(refusal.clone()),
                 _ => {}
             }

@@ -52,7 +52,7 @@ pub struct Transcript {
     pub hide_sends: bool,
     pub session: Option<SessionId>,
     pub sequence: u64,
-    /// The service's requests, needed to interpret the replies.
+    /// The payloads of the client's requests, needed to format the replies.
     requests: BTreeMap<RequestKey, Bytes>,
     lines: Vec<String>,
     violation: Option<String>,
@@ -60,7 +60,7 @@ pub struct Transcript {
 
 /// The default options of a script's members: small segments, no adaptive thrifty mode, and no reports of slow
 /// requests.
-fn plain_options() -> Options {
+fn default_options() -> Options {
     Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
         thrifty: Thrifty::Off,
@@ -74,7 +74,7 @@ impl Cluster {
     pub fn new(words: &[&str]) -> Result<Self, String> {
         let (mut nodes, mut manual_hello, mut client) = (3, false, CLIENT);
         let mut draft = ConfigurationDraft { members: Vec::new(), ..Default::default() };
-        let mut options = plain_options();
+        let mut options = default_options();
         for word in words {
             let (key, value) = word.split_once('=').ok_or(format!("`{word}` is not of the form key=value"))?;
             let bad = || format!("{key}={value} is not valid");
@@ -125,7 +125,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The output since the last call.
+    /// Takes the output since the last call.
     pub fn take_lines(&mut self) -> Vec<String> {
         std::mem::take(&mut self.observer.lines)
     }
@@ -192,15 +192,15 @@ impl Cluster {
     }
 
     /// Completes an operation of a disk that the script controls. Returns false if none was in progress.
-    pub fn sync(&mut self, id: NodeId, fails: Option<DiskError>) -> bool {
+    pub fn sync(&mut self, id: NodeId, failure: Option<DiskError>) -> bool {
         let Ok(member) = self.member(id) else { return false };
-        let ended = match fails {
+        let completion = match failure {
             None => self.perform_disk(id),
             Some(error) => {
                 member.pending.pop_front().map(|(op, _)| Input::Disk { op, result: DiskResult::Failed(error) })
             }
         };
-        ended.map(|input| self.step(id, input)).is_some()
+        completion.map(|input| self.step(id, input)).is_some()
     }
 }
 

@@ -6,38 +6,38 @@
 //!                                                the client is in the node's own process
 //! quietly COMMAND                                runs a command without output
 //! elect n0                                       n0 becomes the leader, while all other timers stand still
-//! register n0 | keep-alive n0 | close n0         of the client's session
+//! register n0 | keep-alive n0 | close n0         opens | refreshes | closes the client's session
 //! put n0 k v | delete n0 k | cas n0 k old new    a write; `&` joins requests that arrive in one loop iteration
-//! put n0 k 40KiB [timeout=2s]                    a write of a value of that size, for which the client waits that long
+//! put n0 k 40KiB [timeout=2s]                    writes a value of that size, with that client timeout
 //! inquire n0                                     the client asks whether the last write is pending
 //! compact n0 7                                   a write that discards the history before this revision
 //! get n0 k                                       a read
 //! participant n1 get k | stale n1 get k          a quorum read, or a stale read, served by this node
 //! pretend n0 get put k v                         sends the rest of the line as a read, even if it writes
 //! again n0 [acked=N]                             repeats the last write; replies up to N were received
-//! burst n0 130                                   that many writes
+//! burst n0 130                                   sends that many writes
 //! suggest n1                                     the client suggests an election
-//! transfer n0 [n1]                               the client commands a leadership transfer
-//! change n0 window=2 quorum=all-in lease=off     the client asks for a change of the configuration
-//! change n0 disk=n1                              the same: the new disk that is connected as n1 gets its vote
-//! change n0 add=n3 remove=n1 [force]             the same, for the members
+//! transfer n0 [n1]                               the client requests a leadership transfer
+//! change n0 window=2 quorum=all-in lease=off     the client requests a configuration change
+//! change n0 disk=n1                              the same: the new disk connected as n1 takes over n1's vote
+//! change n0 add=n3 remove=n1 [force]             the same: adds and removes members
 //! full n0 | open n0                              the client's send buffer is full | has drained
 //! hang-up n0                                     the client's connection breaks
 //! deliver n0>n1 Kind [words]                     delivers the oldest such message (`*` any node, `all` every match);
-//! drop, duplicate, hold n0>n1 ...                  loses it, sends a copy after all others, holds it back
-//! transferring n0>n1                             the driver of n1 reports that bulk data moves on its link to n0
+//! drop, duplicate, hold n0>n1 ...                drops it | queues a copy behind all others | holds it back
+//! transferring n0>n1                             n1's driver reports a bulk transfer on its link to n0
 //! release                                        returns the held messages to the network
-//! settle                                         delivers messages until none is left; hides those sent
+//! settle                                         delivers messages until none is left, without showing sends
 //! run 500ms                                      the same while time passes
 //! time +600ms [n0 ...]                           time passes (for these nodes); nothing is delivered
 //! wake n0                                        time passes until n0's next deadline, and only n0 is woken
-//! cut n0>n1 | cut n0 | heal                      messages in that direction, or all of n0's, are lost | no longer
+//! cut n0>n1 | cut n0 | heal                      drops messages in that direction | all of n0's | removes all cuts
 //! part n0>n1 | join n0>n1                        the link between the two breaks, and both notice | is restored
-//! disk n1 manual|auto                            its operations complete by command | at once
+//! disk n1 manual|auto                            its operations complete on `sync` or `fail` | at once
 //! sync n1 [count] | fail n1 [full]               its oldest operations succeed | fail
-//! block n1 | unblock n1                          the driver reports that the disk takes no writes | takes them again
+//! block n1 | unblock n1                          the driver reports that the disk is blocked | accepts writes again
 //! complete n1 op7                                the disk reports that an operation has completed
-//! crash n1 [power [torn]]                        the process dies; with `power` the machine does
+//! crash n1 [power [torn]]                        the process dies; with `power`, the machine loses power
 //! restart n1 | start n1 | shutdown n1
 //! rot n1 INDEX body|header|slot|header+slot      flips a bit in the newest durable record of that index
 //! rot n1 identity 4                              flips a bit in that many identity slots
@@ -47,8 +47,8 @@
 //! copy n1 | put-back n1                          copies the directory | replaces it by the copy
 //! backup n0                                      the client copies the state of n0
 //! restore n1                                     the directory is emptied and formatted with that state
-//! time-of-day n1 1800000000                      the clock of n1 shows so many seconds since 1970
-//! seal n1                                        n1 is down, and its disk is sealed
+//! time-of-day n1 1800000000                      sets n1's clock to this Unix time, in seconds
+//! seal n1                                        seals the disk of n1, which must be down
 //! recover n1 n2 [lost=n0]                        rebuilds the state from these disks, for `restore`
 //! forge n2>n1 Kind ...                           a message that n2 never sent
 //! status n1
@@ -69,10 +69,10 @@ pub fn perform(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let joined: Vec<&[&str]> = words.split(|word| *word == "&").collect();
     if joined.len() > 1 {
         cluster.holds_turn = true;
-        let done = joined.iter().try_for_each(|words| run_command(cluster, words));
+        let result = joined.iter().try_for_each(|words| run_command(cluster, words));
         cluster.holds_turn = false;
         cluster.ids().iter().for_each(|id| cluster.finish_turn(id));
-        done?;
+        result?;
     } else {
         run_command(cluster, words)?;
     }
@@ -117,8 +117,8 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
         }
         "time" => {
             let until = cluster.now + span(word(1)?)?;
-            let some = words[2..].iter().map(|word| parse_node(word)).collect::<Result<NodeSet, _>>()?;
-            let nodes = if some.is_empty() { cluster.ids() } else { some };
+            let listed = words[2..].iter().map(|word| parse_node(word)).collect::<Result<NodeSet, _>>()?;
+            let nodes = if listed.is_empty() { cluster.ids() } else { listed };
             cluster.fire_timers(until, nodes);
             Ok(())
         }
@@ -238,7 +238,7 @@ fn replace(cluster: &mut Cluster, name: &str, id: NodeId) -> Result<(), String> 
     if copied { Ok(()) } else { Err(format!("{id} was never copied")) }
 }
 
-// ---- Words.
+// ---- Parsing of arguments.
 
 pub fn parse_node(word: &str) -> Result<NodeId, String> {
     let id = word.strip_prefix('n').and_then(|id| id.parse::<u8>().ok());
@@ -413,9 +413,9 @@ fn transferring(cluster: &mut Cluster, link: &str) -> Result<(), String> {
 
 /// Sends many writes. Each acknowledges the earlier ones, so that the session's window has room.
 fn burst(cluster: &mut Cluster, id: NodeId, count: u64) -> Result<(), String> {
-    for each in 0..count {
+    for number in 0..count {
         let acked = Sequence(cluster.observer.sequence);
-        request(cluster, id, "put", &["k", &each.to_string()], acked)?;
+        request(cluster, id, "put", &["k", &number.to_string()], acked)?;
     }
     Ok(())
 }
@@ -436,11 +436,11 @@ fn handle_envelopes(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result
     let wanted = &words[1..words.len() - usize::from(all)];
     let mut matching = Vec::new();
     for (position, envelope) in cluster.network.iter().enumerate() {
-        let ends = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
+        let link_matches = from.is_none_or(|from| from == envelope.from) && to.is_none_or(|to| to == envelope.to);
         let text = cluster.observer.ledger.rename(&envelope.message.to_string());
         let shown: Vec<&str> = text.split_whitespace().collect();
-        let kind = wanted.first().is_none_or(|kind| shown.first() == Some(kind));
-        if ends && kind && wanted.iter().all(|word| shown.contains(word)) {
+        let kind_matches = wanted.first().is_none_or(|kind| shown.first() == Some(kind));
+        if link_matches && kind_matches && wanted.iter().all(|word| shown.contains(word)) {
             matching.push(position);
         }
     }
@@ -479,13 +479,13 @@ fn elect(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     Ok(())
 }
 
-fn cut(cluster: &mut Cluster, what: &str) -> Result<(), String> {
-    if what.contains('>') {
-        let (from, to) = parse_direction(what)?;
+fn cut(cluster: &mut Cluster, target: &str) -> Result<(), String> {
+    if target.contains('>') {
+        let (from, to) = parse_direction(target)?;
         cluster.cuts.insert((from.ok_or("from whom?")?, to.ok_or("to whom?")?));
         return Ok(());
     }
-    let id = parse_node(what)?;
+    let id = parse_node(target)?;
     for peer in cluster.ids().iter() {
         cluster.cuts.extend([(id, peer), (peer, id)]);
     }
@@ -530,7 +530,7 @@ fn status(cluster: &Cluster, id: NodeId) -> Result<String, String> {
 }
 
 fn expect(cluster: &Cluster, id: NodeId, words: &[&str]) -> Result<(), String> {
-    let line = status(cluster, id).unwrap_or_else(|is_down| is_down);
+    let line = status(cluster, id).unwrap_or_else(|error| error);
     let shown: Vec<&str> = line.split_whitespace().collect();
     for word in words {
         let met = match word.strip_prefix('!') {

@@ -1,4 +1,4 @@
-//! Finds trace events, and reasons to ignore an input, that no script covers.
+//! Finds the trace events and `Ignored` reasons that no script covers.
 
 use iosdb_core::{Ignored, Note};
 

@@ -8,7 +8,7 @@ use iosdb_core::{
 #[derive(Default)]
 pub struct Disk {
     durable: RamDisk,
-    /// Written by a process that died before its sync: readable, and lost if the power fails.
+    /// The unsynced writes of a process that died. They are readable, but lost if the power fails.
     cached: Vec<DiskAction>,
     /// The records in durable writes, with their positions.
     extents: Vec<(FileId, Extent)>,
@@ -59,8 +59,8 @@ impl Disk {
         self.cached.extend(unsynced);
     }
 
-    /// The power fails after the process has died. Unsynced writes are lost, or only half of each write is lost if
-    /// `torn`.
+    /// The power fails after the process has died. Unsynced writes are lost; with `torn`, the first half of each
+    /// survives.
     pub fn power_lost(&mut self, torn: bool) {
         let lost = std::mem::take(&mut self.cached);
         for action in lost.into_iter().filter(|_| torn) {
@@ -97,23 +97,23 @@ impl Disk {
     /// Flips a bit in the newest record of `index`: in its body, its header, its id slot, or both the header and the id
     /// slot.
     pub fn rot_record(&mut self, index: Index, part: &str) -> Result<(), String> {
-        let record = |fact: &Fact| match fact {
+        let is_record = |fact: &Fact| match fact {
             Fact::Accepted { index: found, .. } | Fact::Committed { index: found, .. } => *found == index,
             _ => false,
         };
         // Commit index records have slots too, but no batch.
-        let slot =
+        let is_slot =
             |fact: &Fact| matches!(fact, Fact::Slot { index: found, digest, .. } if *found == index && digest.0 != 0);
         match part {
-            "body" => self.rot(record, RECORD_HEADER),
-            "header" => self.rot(record, 20),
-            "slot" => self.rot(slot, 20),
-            "header+slot" => self.rot(record, 20).and_then(|()| self.rot(slot, 20)),
+            "body" => self.flip_in_newest(is_record, RECORD_HEADER),
+            "header" => self.flip_in_newest(is_record, 20),
+            "slot" => self.flip_in_newest(is_slot, 20),
+            "header+slot" => self.flip_in_newest(is_record, 20).and_then(|()| self.flip_in_newest(is_slot, 20)),
             _ => Err(format!("a record has a body, a header and a slot, no `{part}`")),
         }
     }
 
-    fn rot(&mut self, is_target: impl Fn(&Fact) -> bool, at: u64) -> Result<(), String> {
+    fn flip_in_newest(&mut self, is_target: impl Fn(&Fact) -> bool, at: u64) -> Result<(), String> {
         let found = self.extents.iter().rev().find(|(_, extent)| is_target(&extent.fact));
         let Some((file, extent)) = found else { return Err("nothing of that is durable".to_string()) };
         let (file, offset) = (*file, extent.offset + at);

@@ -30,18 +30,18 @@ impl Ledger {
             }
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }
-            | PeerMessage::Forward { batch, .. } => self.name(batch),
+            | PeerMessage::Forward { batch, .. } => self.add_name(batch),
             PeerMessage::Entries { entries, .. } | PeerMessage::Batches { batches: entries } => {
-                entries.iter().for_each(|(_, batch)| self.name(batch))
+                entries.iter().for_each(|(_, batch)| self.add_name(batch))
             }
             PeerMessage::Promise(promise) => {
-                promise.entries.iter().filter_map(|entry| entry.accepted.as_ref()).for_each(|(_, b)| self.name(b));
+                promise.entries.iter().filter_map(|entry| entry.accepted.as_ref()).for_each(|(_, b)| self.add_name(b));
             }
             _ => {}
         }
     }
 
-    fn name(&mut self, batch: &Batch) {
+    fn add_name(&mut self, batch: &Batch) {
         if self.names.contains_key(&batch.digest()) {
             return;
         }
@@ -50,7 +50,7 @@ impl Ledger {
             (true, _) => "noop".to_string(),
             (false, true) => "tick".to_string(),
             (false, false) => {
-                let commands: Vec<_> = batch.commands().map(|command| self.command(&command)).collect();
+                let commands: Vec<_> = batch.commands().map(|command| self.command_text(&command)).collect();
                 format!("({})", commands.join("; "))
             }
         };
@@ -60,7 +60,7 @@ impl Ledger {
         self.names.insert(batch.digest(), name);
     }
 
-    fn command(&self, command: &Command<&[u8]>) -> String {
+    fn command_text(&self, command: &Command<&[u8]>) -> String {
         match command {
             Command::Register => "register".to_string(),
             Command::KeepAlive { .. } => "keep-alive".to_string(),
@@ -81,9 +81,9 @@ impl Ledger {
             if let Some(at) = text.find(&digest)
                 && text[at + digest.len()..].starts_with('[')
             {
-                let count = text[at + digest.len()..].find(']').expect("a count ends") + 1;
-                let sized = text[at..at + digest.len() + count].to_string();
-                text = text.replace(&sized, name);
+                let count_len = text[at + digest.len()..].find(']').expect("the count has a closing bracket") + 1;
+                let digest_with_count = text[at..at + digest.len() + count_len].to_string();
+                text = text.replace(&digest_with_count, name);
             }
             text = text.replace(&digest, name);
         }
@@ -97,7 +97,7 @@ impl Ledger {
         }
     }
 
-    /// Checks that a trace event does not contradict earlier ones of any node and incarnation.
+    /// Checks that a trace event does not contradict earlier events from any node or incarnation.
     pub fn check(&mut self, node: NodeId, note: &Note) -> Result<(), String> {
         match *note {
             Note::Proposed { view, index, digest, .. } => {

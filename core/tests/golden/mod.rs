@@ -7,7 +7,7 @@
 //!
 //! The commands are listed in [`commands`]; the scripts themselves are the best introduction. Two checks are not
 //! affected by such rewriting: `expect` states a fact, and [`ledger`] verifies in every script that no index gets two
-//! batches where there may be only one.
+//! different batches proposed in one view, or two different batches chosen.
 
 mod backup;
 mod cluster;
@@ -38,7 +38,7 @@ fn scripts_match_recorded_output() {
         let text = fs::read_to_string(&path).expect("a readable script");
         let name = path.file_stem().expect("a script has a name").to_string_lossy().into_owned();
         let outcome = panic::catch_unwind(|| match script::run(&text) {
-            Ok(shown) => expect_file![path].assert_eq(&shown),
+            Ok(actual) => expect_file![path].assert_eq(&actual),
             Err(why) => panic!("{name}: {why}"),
         });
         if outcome.is_err() {

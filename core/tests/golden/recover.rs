@@ -65,6 +65,6 @@ fn execute(cluster: &mut Cluster, recovery: &mut Recovery<Store>) {
         cluster.show(text);
     }
     let last = recovery.state().map_or(Index::ZERO, |state| state.applied());
-    let is_whole = if recovery.is_whole() { "nothing acknowledged is missing" } else { "more may be missing" };
-    cluster.show(format!("up to {last}: {is_whole}"));
+    let verdict = if recovery.is_whole() { "nothing acknowledged is missing" } else { "more may be missing" };
+    cluster.show(format!("up to {last}: {verdict}"));
 }

@@ -4,7 +4,7 @@ use super::{cluster::Cluster, commands};
 
 /// Runs a script, and returns it with the actual output below each command.
 pub fn run(text: &str) -> Result<String, String> {
-    let mut shown = String::new();
+    let mut output = String::new();
     let mut cluster = None;
     for (position, line) in text.lines().enumerate() {
         // Indented lines are the output of an earlier run.
@@ -14,17 +14,17 @@ pub fn run(text: &str) -> Result<String, String> {
         if position == 0 && (line.is_empty() || line.starts_with(['>', '#'])) {
             return Err("line 1: a script opens with what must happen, in a sentence".to_string());
         }
-        shown.push_str(line);
-        shown.push('\n');
+        output.push_str(line);
+        output.push('\n');
         let Some(command) = line.strip_prefix("> ") else { continue };
-        let lines = perform(&mut cluster, command).map_err(|why| format!("line {}: {why}\n{shown}", position + 1))?;
+        let lines = perform(&mut cluster, command).map_err(|why| format!("line {}: {why}\n{output}", position + 1))?;
         for line in lines {
-            shown.push_str("    ");
-            shown.push_str(&line);
-            shown.push('\n');
+            output.push_str("    ");
+            output.push_str(&line);
+            output.push('\n');
         }
     }
-    Ok(shown)
+    Ok(output)
 }
 
 fn perform(cluster: &mut Option<Cluster>, command: &str) -> Result<Vec<String>, String> {
@@ -40,8 +40,8 @@ fn perform(cluster: &mut Option<Cluster>, command: &str) -> Result<Vec<String>, 
         *cluster = Some(Cluster::new(&words[1..])?);
         return Ok(Vec::new());
     };
-    let done = commands::perform(cluster, &words);
+    let result = commands::perform(cluster, &words);
     let lines = cluster.take_lines();
-    done.map_err(|why| format!("{why}\n    {}", lines.join("\n    ")))?;
+    result.map_err(|why| format!("{why}\n    {}", lines.join("\n    ")))?;
     Ok(if quiet { Vec::new() } else { lines })
 }

@@ -15,8 +15,8 @@ use iosdb_store::Store;
 
 const DIRECTORIES: [(u32, &str); 2] = [(1, include_str!("level-1.txt")), (2, include_str!("level-2.txt"))];
 
-/// The files of a data directory.
-fn read(text: &str) -> RamDisk {
+/// Parses the text form of a data directory.
+fn parse_directory(text: &str) -> RamDisk {
     let (mut disk, mut file) = (RamDisk::default(), FileId::Identity);
     let number = |word: &str| word.parse::<u64>().unwrap();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -64,16 +64,16 @@ impl StepObserver for DiskLog {
     }
 }
 
-/// A cluster of one member that is down, with the directory in `text`, or with a new directory if `text` is `None`.
+/// A cluster with a single, stopped member. Its data directory is parsed from `text`, or is new if `text` is `None`.
 fn cluster(text: Option<&str>) -> Cluster {
     let mut cluster = Cluster::formatted(genesis(), Options::default(), Store::default(), DiskLog::default());
     if let Some(text) = text {
-        cluster.member(N0).disk = read(text);
+        cluster.member(N0).disk = parse_directory(text);
     }
     cluster
 }
 
-/// Restarts the member with a binary that supports levels up to `level`, and lets it lead.
+/// Restarts the member with a binary that supports levels up to `level`, and elects it.
 fn restart(cluster: &mut Cluster, level: u32) -> Result<(), OpenError> {
     cluster.stop(N0);
     cluster.options.level = level;
@@ -128,9 +128,9 @@ fn downgrade_works_until_level_is_raised() {
         // Both halves of the identity file durably record the new level before the change is written.
         let entry = Batch::change(&change);
         let entry = entry.bytes();
-        let holds = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);
+        let has_entry = |(_, bytes): &(u64, bytes::Bytes)| bytes.windows(entry.len()).any(|part| part == entry);
         let is_change = |action: &DiskAction| match action {
-            DiskAction::Write { file: FileId::Segment(_), writes } => writes.iter().any(holds),
+            DiskAction::Write { file: FileId::Segment(_), writes } => writes.iter().any(has_entry),
             _ => false,
         };
         let at = written.iter().position(is_change).expect("the change is written");

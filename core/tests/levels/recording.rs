@@ -4,8 +4,8 @@ use super::*;
 use iosdb_core::{Addresses, Index, ReadDisk, Sequence, message::Body};
 use iosdb_store::Operation;
 
-/// The text form of a data directory that has a snapshot, changes before and after it, and the keys that the tests
-/// expect.
+/// The text form of a data directory that has a snapshot, configuration changes before and after it, and the keys
+/// that the tests expect.
 pub fn directory(level: u32) -> String {
     let mut cluster = cluster(None);
     restart(&mut cluster, level).unwrap();
@@ -21,19 +21,19 @@ pub fn directory(level: u32) -> String {
         change.addresses = vec![Addresses { client: Some(format!("n0:{window}")), ..Addresses::default() }];
         ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change), force: false })
     };
-    let ask = |cluster: &mut Cluster, request| {
+    let execute = |cluster: &mut Cluster, request| {
         cluster.request(N0, request);
         cluster.run_for(Span::secs(1));
     };
-    ask(&mut cluster, put(1, "a", "1"));
-    ask(&mut cluster, put(2, "b", "2"));
+    execute(&mut cluster, put(1, "a", "1"));
+    execute(&mut cluster, put(2, "b", "2"));
     let request = change(&cluster, 5);
-    ask(&mut cluster, request);
-    ask(&mut cluster, ClientRequest::new(1, Admin::Snapshot { above: Index(4) }));
-    ask(&mut cluster, put(3, "c", "3"));
+    execute(&mut cluster, request);
+    execute(&mut cluster, ClientRequest::new(1, Admin::Snapshot { above: Index(4) }));
+    execute(&mut cluster, put(3, "c", "3"));
     let request = change(&cluster, 7);
-    ask(&mut cluster, request);
-    ask(&mut cluster, put(4, "a", "4"));
+    execute(&mut cluster, request);
+    execute(&mut cluster, put(4, "a", "4"));
     let disk = cluster.member(N0).disk.clone();
     format!("# The data directory of a single member, written by the first program with level {level}.\n") + &text(disk)
 }

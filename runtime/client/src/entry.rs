@@ -1,4 +1,4 @@
-//! What a store returns about keys and leases. These values own their bytes.
+//! The types in which a store returns keys and leases. They own their bytes.
 
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Found, Pair};

@@ -1,4 +1,4 @@
-//! The errors of a store, and what each says about the effect of its request.
+//! The errors of a store, and whether the failed request took effect.
 
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
 use iosdb_store::{Brief, ExecutionError};
@@ -28,7 +28,7 @@ pub enum StoreError {
     Stopped,
     /// The answer does not match the request: the cluster replicates a service other than the store.
     UnexpectedReply,
-    /// The first reply was lost, and was too long for the cluster to keep. The retry got only this summary.
+    /// The first reply was lost, and was too long for the cluster to cache. The retry got only this summary.
     ReplyLost(Brief),
 }
 
@@ -39,8 +39,8 @@ pub enum Effect {
     NotDone,
     /// The request was executed exactly once. Only its results are missing.
     Done,
-    /// The request is executed at most once, and perhaps later. Before retrying, read the key to find out, or make the
-    /// write conditional.
+    /// The request may have been executed, or may still be, but at most once. Before retrying, read the key to find
+    /// out, or make the write conditional.
     Unknown,
 }
 

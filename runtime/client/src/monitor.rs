@@ -27,7 +27,7 @@ struct State<T> {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct WaiterId(u64);
 
-/// The waiter id that [`Monitor::poll`] uses.
+/// The waiter id reserved for streams, which wait through [`Monitor::poll`].
 const STREAM: WaiterId = WaiterId(0);
 
 pub fn monitor<T>(value: T) -> (Publisher<T>, Monitor<T>) {

@@ -1,4 +1,4 @@
-//! Changes the configuration of a running cluster: reads the leader's roster, edits it, asks for the change, and waits
+//! Changes the configuration of a running cluster: reads the leader's roster, edits it, requests the change, and waits
 //! until it is in force. If the leader is to be removed, it transfers leadership first.
 
 use crate::driver::{AskError, ask_member, find_cluster};
@@ -60,9 +60,9 @@ pub struct Changed {
 #[derive(Debug)]
 pub struct Operator {
     cluster: ClusterId,
-    /// The given endpoints and the client addresses of all members seen. The leader's address comes first.
+    /// The given endpoints and the client addresses of all known members. The leader's address comes first.
     endpoints: VecDeque<String>,
-    /// Why members did not answer when the roster was last read.
+    /// The errors of the members that did not answer when the roster was last read.
     errors: Vec<String>,
     clock: Clock,
     timeout: Span,
@@ -99,7 +99,7 @@ impl Operator {
                 }
             }
             let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > roster.in_force.epoch);
-            if leads(&roster) && !is_outdated {
+            if is_from_leader(&roster) && !is_outdated {
                 self.endpoints.rotate_left(index - 1);
                 return Ok(roster);
             }
@@ -133,13 +133,13 @@ impl Operator {
     ) -> Result<Changed, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         let mut check = Some(check);
-        let mut first: Option<Roster> = None;
+        let mut initial: Option<Roster> = None;
         loop {
             let roster = self.roster()?;
-            let before = first.take().filter(|first| first.in_force.epoch == roster.in_force.epoch);
-            let before = first.insert(before.unwrap_or_else(|| roster.clone()));
-            let obstacle = match roster.edited(edit) {
-                _ if !leads(&roster) => {
+            let before = initial.take().filter(|initial| initial.in_force.epoch == roster.in_force.epoch);
+            let before = initial.insert(before.unwrap_or_else(|| roster.clone()));
+            let retryable_error = match roster.edited(edit) {
+                _ if !is_from_leader(&roster) => {
                     ChangeError::Unreachable([&self.errors[..], &["see `ios doctor`".to_owned()]].concat().join("; "))
                 }
                 Ok(None) => return Ok(Changed { before: roster.clone(), after: roster }),
@@ -153,8 +153,8 @@ impl Operator {
                 Err(error @ EditError::NotJoined(_)) => ChangeError::Edit(error),
                 Err(error) => return Err(ChangeError::Edit(error)),
             };
-            if !self.pause() {
-                return Err(obstacle);
+            if !self.wait_before_retry() {
+                return Err(retryable_error);
             }
         }
     }
@@ -171,12 +171,12 @@ impl Operator {
     }
 
     fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
-        let left = self.deadline.since(self.clock.now()).max(ROSTER_TIMEOUT);
-        ask_member(self.cluster, self.endpoints[0].as_str(), request, left)
+        let time_left = self.deadline.since(self.clock.now()).max(ROSTER_TIMEOUT);
+        ask_member(self.cluster, self.endpoints[0].as_str(), request, time_left)
     }
 
-    /// Waits until the epoch of `change` is in force. If the change names the disks, this also waits for the first
-    /// entry of the epoch: only then may the disks of removed members be destroyed.
+    /// Waits until the epoch of `change` is in force. If the change lists the voting disks, this also waits until the
+    /// first entry of the epoch is committed: only then may the disks of removed members be destroyed.
     fn await_epoch(&mut self, change: &Change) -> Result<Roster, ChangeError> {
         // The change might have been accepted just before the timeout, so allow time to read the result.
         self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
@@ -196,20 +196,20 @@ impl Operator {
                     }
                 }
             }
-            if !self.pause() {
+            if !self.wait_before_retry() {
                 return Err(ChangeError::Unknown("the change has not taken effect in time".to_owned()));
             }
         }
     }
 
-    /// Waits before a retry. Returns false after the timeout.
+    /// Waits before a retry. Returns false once the deadline has passed.
     #[expect(clippy::disallowed_methods, reason = "this client blocks")]
-    fn pause(&mut self) -> bool {
+    fn wait_before_retry(&mut self) -> bool {
         std::thread::sleep(RETRY_INTERVAL);
         self.clock.now() < self.deadline
     }
 }
 
-fn leads(roster: &Roster) -> bool {
+fn is_from_leader(roster: &Roster) -> bool {
     roster.leader == Some(roster.node)
 }

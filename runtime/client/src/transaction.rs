@@ -42,7 +42,7 @@ impl Transaction {
         self
     }
 
-    /// Adds an operation, or a nested transaction, that is executed if a condition does not hold.
+    /// Adds an operation, or a nested transaction, that is executed if any condition fails.
     pub fn otherwise(mut self, operation: impl Into<Operation>) -> Self {
         self.otherwise.extend(operation.into().0);
         self
@@ -203,21 +203,21 @@ pub enum OperationResult {
 impl Committed {
     /// The entries that the transaction has read, in order. Nested transactions are included.
     pub fn entries(&self) -> Vec<&Entry> {
-        let mut all = Vec::new();
+        let mut collected = Vec::new();
         for result in &self.results {
             match result {
-                OperationResult::Found(entries) => all.extend(entries),
-                OperationResult::Nested(nested) => all.extend(nested.entries()),
+                OperationResult::Found(entries) => collected.extend(entries),
+                OperationResult::Nested(nested) => collected.extend(nested.entries()),
                 _ => {}
             }
         }
-        all
+        collected
     }
 
     /// Returns `None` if the outcome is not that of a transaction.
     pub(crate) fn of(revision: Revision, outcome: &OperationReply<'_>) -> Option<Self> {
         let OperationReply::Branch { held, outcomes } = outcome else { return None };
-        let result = |outcome: &OperationReply<'_>| {
+        let to_result = |outcome: &OperationReply<'_>| {
             Some(match outcome {
                 OperationReply::Found(found) => OperationResult::Found(entries(found).collect()),
                 OperationReply::Written { previous } => OperationResult::Written { previous: previous.map(entry) },
@@ -230,6 +230,6 @@ impl Committed {
                 other => OperationResult::Nested(Self::of(revision, other)?),
             })
         };
-        Some(Self { succeeded: *held, revision, results: outcomes.iter().map(result).collect::<Option<_>>()? })
+        Some(Self { succeeded: *held, revision, results: outcomes.iter().map(to_result).collect::<Option<_>>()? })
     }
 }

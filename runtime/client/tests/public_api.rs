@@ -17,9 +17,9 @@ fn program_on_tokio_needs_few_crates() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8(output.stdout).unwrap();
     let crates: BTreeSet<Vec<&str>> = tree.lines().map(|line| line.split(' ').take(2).collect()).collect();
-    let has = |name| crates.iter().any(|name_and_version| name_and_version[0] == name);
-    assert!(has("tokio-macros") && crates.len() < CRATES_MAX, "{} crates:\n{tree}", crates.len() + 1);
-    assert!(!["iosdb-server", "iosdb-gateway", "iosdb-checker", "rustls"].into_iter().any(has), "{tree}");
+    let has_crate = |name| crates.iter().any(|name_and_version| name_and_version[0] == name);
+    assert!(has_crate("tokio-macros") && crates.len() < CRATES_MAX, "{} crates:\n{tree}", crates.len() + 1);
+    assert!(!["iosdb-server", "iosdb-gateway", "iosdb-checker", "rustls"].into_iter().any(has_crate), "{tree}");
 }
 
 #[test]
@@ -36,9 +36,9 @@ fn guide_shows_both_examples_and_they_are_short() {
 #[test]
 fn blocking_and_async_store_have_the_same_methods() {
     fn methods(sources: &[&'static str]) -> Vec<&'static str> {
-        let lines = sources.iter().flat_map(|source| source.split("\nimpl ").skip(1));
+        let impls = sources.iter().flat_map(|source| source.split("\nimpl ").skip(1));
         // These two types are private.
-        let public = lines.filter(|block| !block.starts_with("RunningRecipe") && !block.starts_with("Progress"));
+        let public = impls.filter(|block| !block.starts_with("RunningRecipe") && !block.starts_with("Progress"));
         let declared = |line: &'static str| line.strip_prefix("    pub fn ").or(line.strip_prefix("    pub async fn "));
         let names = public.flat_map(str::lines).filter_map(declared).filter_map(|rest| rest.split(['(', '<']).next());
         // The blocking types have `next` from `Iterator`.
@@ -66,7 +66,7 @@ fn invalid_arguments_are_errors_and_do_not_panic() {
 }
 
 #[test]
-fn timeout_names_the_address_that_refuses_connections() {
+fn timeout_error_includes_the_address_that_refuses_connections() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = Store::new([closed], Duration::from_secs(1)).unwrap().put("a", "1").unwrap_err();
     assert_eq!(error.effect(), Effect::NotDone);

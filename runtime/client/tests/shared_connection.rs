@@ -50,7 +50,7 @@ impl Node {
             while let Ok(read @ 1..) = peer.socket.read(&mut scratch) {
                 let mut bytes = &scratch[..read];
                 while let Some(request) = peer.reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
-                    peer.take(request);
+                    peer.handle(request);
                 }
             }
         }
@@ -58,7 +58,7 @@ impl Node {
 }
 
 impl Peer {
-    fn take(&mut self, request: ClientRequest) {
+    fn handle(&mut self, request: ClientRequest) {
         match request {
             ClientRequest { tag, body: Body::Members, .. } => {
                 let cluster = Some(ClusterFacts { id: self.cluster, members: 1, quorum: 1 });
@@ -79,8 +79,8 @@ impl Peer {
     }
 
     /// Answers the first pending write of this session.
-    fn answer(&mut self, of: SessionId) {
-        let index = self.writes.iter().position(|(session, _)| *session == of).expect("it has come");
+    fn answer(&mut self, target: SessionId) {
+        let index = self.writes.iter().position(|(session, _)| *session == target).expect("a write is pending");
         let (session, ClientRequest { body: Body::Write { sequence, .. }, .. }) = self.writes.remove(index) else {
             unreachable!()
         };
@@ -89,10 +89,10 @@ impl Peer {
 }
 
 /// Runs the client and the node until the condition holds.
-fn until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mut Driver, &mut Node) -> bool) {
+fn run_until(driver: &mut Driver, node: &mut Node, mut condition: impl FnMut(&mut Driver, &mut Node) -> bool) {
     let deadline = driver.now() + Span::secs(30);
     while !condition(driver, node) {
-        assert!(driver.now() < deadline, "it did not happen");
+        assert!(driver.now() < deadline, "timed out waiting for the condition");
         let limit = driver.now() + Span::millis(2);
         driver.turn(Some(limit)).unwrap();
         node.turn();
@@ -109,19 +109,19 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
     let deadline = driver.now() + Span::secs(30);
     let submit = |driver: &mut Driver| driver.submit(Access::Write, Bytes::from_static(b"w"), deadline);
     let operations = [submit(&mut driver), submit(&mut driver)];
-    until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
+    run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 2));
     assert_eq!(node.peers.len(), 1, "both lanes share a connection");
     let [(ignored, _), (served, _)] = node.peers[0].writes[..] else { unreachable!() };
     node.peers[0].answer(served);
-    let mut left = operations.to_vec();
-    until(&mut driver, &mut node, |driver, _| {
-        driver.completions().for_each(|ended| left.retain(|operation| *operation != ended.operation));
-        left.len() == 1
+    let mut pending = operations.to_vec();
+    run_until(&mut driver, &mut node, |driver, _| {
+        driver.completions().for_each(|ended| pending.retain(|operation| *operation != ended.operation));
+        pending.len() == 1
     });
 
     // One lane gets a response now and then; the other gets none, and leaves the connection. That lane must not use the
     // connection again.
-    until(&mut driver, &mut node, |_, node| {
+    run_until(&mut driver, &mut node, |_, node| {
         node.peers[0].send(&ClientResponse::Done { tag: served.index.0 });
         node.peers.len() == 2 && node.peers[1].writes.iter().any(|(session, _)| *session == ignored)
     });
@@ -142,12 +142,12 @@ fn a_lane_ignores_messages_from_a_connection_that_it_has_left() {
 
     node.peers[1].answer(ignored);
     let mut outcome = None;
-    until(&mut driver, &mut node, |driver, _| {
+    run_until(&mut driver, &mut node, |driver, _| {
         outcome = driver.completions().next();
         outcome.is_some()
     });
     let outcome = outcome.unwrap();
-    assert_eq!(left, [outcome.operation]);
+    assert_eq!(pending, [outcome.operation]);
     assert!(matches!(outcome.outcome, Outcome::Done { .. }) && outcome.tries >= 2, "{outcome:?}");
 }
 
@@ -159,13 +159,14 @@ fn an_announcement_reaches_every_lane_on_the_connection() {
     let mut driver = Driver::new(&[address(&old)], options).unwrap();
     let deadline = driver.now() + Span::secs(30);
     (0..2).for_each(|_| _ = driver.submit(Access::Write, Bytes::from_static(b"w"), deadline));
-    let has_both = |_: &mut Driver, node: &mut Node| node.peers.iter().flat_map(|peer| &peer.writes).count() >= 2;
-    until(&mut driver, &mut old, has_both);
+    let has_both_writes =
+        |_: &mut Driver, node: &mut Node| node.peers.iter().flat_map(|peer| &peer.writes).count() >= 2;
+    run_until(&mut driver, &mut old, has_both_writes);
 
     let members = BTreeMap::from([(NodeId(1), address(&new))]);
     old.peers[0].send(&ClientResponse::Members { tag: ANNOUNCEMENT, node: NodeId(0), cluster: None, members });
     drop(old);
-    until(&mut driver, &mut new, |_, node| {
+    run_until(&mut driver, &mut new, |_, node| {
         let sessions = node.peers.iter().flat_map(|peer| &peer.writes).map(|(session, _)| session);
         sessions.collect::<BTreeSet<_>>().len() == 2
     });
@@ -182,18 +183,18 @@ fn all_lanes_stay_with_the_cluster_that_one_of_them_has_found() {
         driver.submit(Access::Write, Bytes::from_static(b"w"), deadline)
     };
     submit(&mut driver, Span::secs(30));
-    until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
+    run_until(&mut driver, &mut node, |_, node| node.peers.first().is_some_and(|peer| peer.writes.len() == 1));
 
     // Another cluster takes over the address of the node before the second lane has connected.
     node.cluster = ClusterId(2);
     node.peers.clear();
     let second = submit(&mut driver, Span::millis(200));
     let mut outcome = None;
-    until(&mut driver, &mut node, |driver, _| {
+    run_until(&mut driver, &mut node, |driver, _| {
         outcome = driver.completions().find(|ended| ended.operation == second);
         outcome.is_some()
     });
-    let Outcome::NotDone { why } = outcome.unwrap().outcome else { panic!("it was sent") };
+    let Outcome::NotDone { why } = outcome.unwrap().outcome else { panic!("expected `NotDone`") };
     assert!(why.to_string().contains("belongs to cluster 00000000000000000000000000000002"), "{why}");
     assert!(node.peers.iter().all(|peer| peer.writes.is_empty()), "the other cluster was asked to write");
 }

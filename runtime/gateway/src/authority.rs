@@ -2,7 +2,7 @@
 //!
 //! Clients of etcd before 3.5.5 send names such as `http://10.0.0.1:2379` or `#initially=[10.0.0.1:2379]` as the
 //! `:authority` of a request. That is not a valid authority. Servers in Go accept it, but `h2` refuses the request. So
-//! a constant replaces an invalid authority before `h2` sees it. A valid one stays, because the rules for
+//! an invalid authority is replaced by a constant before `h2` sees it. A valid one is kept, because the rules for
 //! [browsers](crate::browsers) need it.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //! ```
 //! The filter changes only frames that begin a request. It also records whether a request was cancelled. The headers
 //! are compressed (HPACK): a field is either the index of an earlier one, or a name and a value, which both sides then
-//! remember. So only the first request of a connection has the authority itself. The constant is not longer than what
+//! remember. So only the first request of a connection spells out the authority. The constant is no longer than what
 //! it replaces, so the server evicts no field from its table before the client does, and every index has the same
 //! meaning for both.
 
@@ -28,11 +28,11 @@ const RST_STREAM: u8 = 3;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The index of the name `:authority` in HPACK's static table.
-const AUTHORITY: usize = 1;
+const AUTHORITY_INDEX: usize = 1;
 /// The encoded replacement of an invalid authority: a length and a letter.
 const REPLACEMENT: [u8; 2] = [1, b'h'];
-/// The characters of HPACK's Huffman code (RFC 7541, appendix B) that host names need. Each row has a code length in
-/// bits, a first code, and the characters with consecutive codes from that one on.
+/// The part of HPACK's Huffman code (RFC 7541, appendix B) that host names need. Each row is a run of consecutive
+/// codes: their length in bits, the first code, and the characters that they encode.
 const HUFFMAN: [(u32, u32, &[u8]); 5] = [
     (5, 0x00, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
@@ -68,11 +68,11 @@ impl Filter {
                 bytes = rest;
                 continue;
             }
-            let missing = self.length().unwrap_or(FRAME_HEAD) - self.frame.len();
+            let missing = self.frame_length().unwrap_or(FRAME_HEAD) - self.frame.len();
             let (part, rest) = bytes.split_at(missing.min(bytes.len()));
             self.frame.extend_from_slice(part);
             bytes = rest;
-            let Some(length) = self.length() else { continue };
+            let Some(length) = self.frame_length() else { continue };
             let kind = self.frame[3];
             if !matches!(kind, HEADERS | RST_STREAM) || length > FRAME_HEAD + FRAME_MAX {
                 self.passthrough = length - self.frame.len();
@@ -96,7 +96,7 @@ impl Filter {
     }
 
     /// The length of the frame including its header, once the header has arrived.
-    fn length(&self) -> Option<usize> {
+    fn frame_length(&self) -> Option<usize> {
         let [a, b, c, ..] = *self.frame.first_chunk::<FRAME_HEAD>()?;
         Some(FRAME_HEAD + u32::from_be_bytes([0, a, b, c]) as usize)
     }
@@ -165,23 +165,23 @@ fn find_authority(frame: &[u8], header_block: Range<usize>) -> Option<Range<usiz
             0x20.. => 5,
             _ => 4,
         };
-        let name;
-        (name, at) = decode_integer(bytes, at, bits)?;
+        let name_index;
+        (name_index, at) = decode_integer(bytes, at, bits)?;
         if matches!(bits, 7 | 5) {
             continue;
         }
-        if name == 0 {
+        if name_index == 0 {
             at = end_of_string(bytes, at)?;
         }
         let end = end_of_string(bytes, at)?;
-        if name == AUTHORITY {
+        if name_index == AUTHORITY_INDEX {
             return (end > at + 1).then_some(at..end);
         }
         at = end;
     }
 }
 
-/// Decodes an integer that begins in the last `bits` of a byte. Returns it with the position after it.
+/// Decodes an integer that begins in the low `bits` bits of a byte. Returns it with the position after it.
 fn decode_integer(bytes: &[u8], mut at: usize, bits: u32) -> Option<(usize, usize)> {
     let prefix_max = (1 << bits) - 1;
     let mut number = usize::from(*bytes.get(at)?) & prefix_max;
@@ -232,7 +232,7 @@ mod tests {
         // The fields are a method, a literal name and value, the authority, and one more field.
         let fields = |authority: &[u8]| [&[0x83, 0x40, 1, b'a', 2, b'b', b'c', 0x41][..], authority, &[0x84]].concat();
         let (before, after) = (fields(b"\x0ahttp://a:1"), fields(&REPLACEMENT));
-        let others = [frame(0, 0, &before), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
+        let other_frames = [frame(0, 0, &before), frame(RST_STREAM, 0, &[0, 0, 0, 8])].concat();
         for (flags, head, tail) in [
             (0, &b""[..], &b""[..]),
             (PADDED, &[2], &[0, 0]),
@@ -240,7 +240,7 @@ mod tests {
             (PADDED | PRIORITY, &[1, 0, 0, 0, 0, 0], &[0]),
         ] {
             let request = |fields: &[u8]| frame(HEADERS, flags, &[head, fields, tail].concat());
-            let all = |fields| [&preface[..], &others, &request(fields), &others].concat();
+            let all = |fields| [&preface[..], &other_frames, &request(fields), &other_frames].concat();
             assert_eq!(filtered(&all(&before)), all(&after));
         }
     }

@@ -1,11 +1,11 @@
-//! Protects data from foreign web pages. Any program that can connect to this port is allowed to use it. But a web page
+//! Protects data from other sites' pages. Any program that can connect to this port may use it. But a web page
 //! can also make its visitor's browser connect, from inside the network. So requests from pages of other sites may
 //! neither read nor write data.
 //!
 //! Two attacks are prevented:
 //! - *Cross-site requests*: a page sends a request to this member's address. Browsers report the page in `Origin`,
-//!   `Referer` or `Sec-Fetch-Site`, but each of them is missing in some requests. All that are present must match,
-//!   and a write needs at least one: an `<img>` on a page without referrer can send a GET with none of them.
+//!   `Referer` or `Sec-Fetch-Site`, but any of them can be absent. Those present must indicate the same origin,
+//!   and a write needs at least one: an `<img>` on a no-referrer page can send a GET with none of them.
 //! - *DNS rebinding*: a page on `evil.example` changes that name to resolve to this member's address, and the member
 //!   then counts as same-origin. The page's requests have that name as `Host`. So the `Host` must be an IP address,
 //!   which no page can rebind, or a name from the configuration.
@@ -58,11 +58,11 @@ fn has_origin_header<B>(request: &Request<B>) -> bool {
 fn is_from_browser<B>(request: &Request<B>) -> bool {
     let headers = request.headers();
     // A browser sends `Sec-Fetch-Mode` only together with `Sec-Fetch-Site`, and a page can neither set nor remove them.
-    let has_only_mode = headers.contains_key("sec-fetch-mode");
+    let has_fetch_mode = headers.contains_key("sec-fetch-mode");
     // A script in a page can set the language to `*`, but then its browser adds `Origin`, except to GET and HEAD.
-    let has_any_language = headers.get("accept-language").is_some_and(|language| language == "*")
+    let has_wildcard_language = headers.get("accept-language").is_some_and(|language| language == "*")
         && ![Method::GET, Method::HEAD].contains(request.method());
-    has_origin_header(request) || (headers.contains_key("accept-language") && !has_only_mode && !has_any_language)
+    has_origin_header(request) || (headers.contains_key("accept-language") && !has_fetch_mode && !has_wildcard_language)
 }
 
 /// Refuses a request for data that a browser sent for a page of another site. The error is the reason.
@@ -90,7 +90,7 @@ pub fn check<B>(request: &Request<B>, names: &Names, access: Access) -> Result<(
     Ok(())
 }
 
-/// Whether the URL of a page or an origin names `host`. The scheme may differ behind a proxy that terminates TLS.
+/// Whether the URL of a page or an origin points to `host`. The scheme may differ behind a proxy that terminates TLS.
 fn is_same_origin(page: &str, host: &str) -> bool {
     let Some((scheme, rest)) = page.split_once("://") else { return false };
     let port = match scheme {
@@ -99,8 +99,8 @@ fn is_same_origin(page: &str, host: &str) -> bool {
         _ => return false,
     };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let plain = |authority: &str| authority.strip_suffix(port).unwrap_or(authority).to_ascii_lowercase();
-    plain(authority) == plain(host)
+    let normalize = |authority: &str| authority.strip_suffix(port).unwrap_or(authority).to_ascii_lowercase();
+    normalize(authority) == normalize(host)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A client of the protocol of etcd v3, as a state machine over bytes: the counterpart of [`http2`](crate::http2).
+//! An etcd v3 client, as a state machine over bytes: the counterpart of [`http2`](crate::http2).
 //!
 //! The caller owns the socket. After receiving bytes or starting calls, it calls [`Client::advance`] to drive the
 //! connection, and [`Client::take_output`] to get the bytes to send. Then each [`ClientCall`] can be polled for its
@@ -35,7 +35,7 @@ pub struct Client {
     pipe: Pipe,
     connection: Connection<Pipe, Bytes>,
     sender: SendRequest<Bytes>,
-    /// The server's URL without a path, which is part of each request.
+    /// The server's base URL, to which each request appends its path.
     url: String,
 }
 
@@ -225,7 +225,7 @@ impl ClientCall {
             None => {
                 let trailers = std::task::ready!(body.poll_trailers(context));
                 self.end = Some(match trailers {
-                    Ok(trailers) => result(trailers.as_ref().unwrap_or(&self.head)),
+                    Ok(trailers) => result_from_trailers(trailers.as_ref().unwrap_or(&self.head)),
                     Err(error) => Err(CallError::lost(error)),
                 });
             }
@@ -235,13 +235,13 @@ impl ClientCall {
 }
 
 /// The result of a call, from its trailers.
-fn result(headers: &HeaderMap) -> Result<(), CallError> {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let code = text("grpc-status").and_then(|code| code.parse().ok());
+fn result_from_trailers(headers: &HeaderMap) -> Result<(), CallError> {
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let code = header("grpc-status").and_then(|code| code.parse().ok());
     match code {
         Some(OK) => Ok(()),
         Some(code) => {
-            Err(CallError { code: Code::from_number(code), text: decoded(text("grpc-message").unwrap_or_default()) })
+            Err(CallError { code: Code::from_number(code), text: decoded(header("grpc-message").unwrap_or_default()) })
         }
         None => Err(CallError::new(Code::Unknown, "the server does not speak gRPC")),
     }

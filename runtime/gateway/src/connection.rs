@@ -1,4 +1,4 @@
-//! A connection of a client. Its first bytes determine whether it speaks HTTP/2 or HTTP/1.1.
+//! A client connection. Its first bytes determine whether it speaks HTTP/2 or HTTP/1.1.
 
 use crate::{
     browsers::Names,
@@ -11,8 +11,8 @@ use bytes::BytesMut;
 use iosdb_core::{Caller, Time};
 use std::rc::Rc;
 
-/// The first bytes of a connection that speaks HTTP/2. No method of HTTP/1.1 begins with them.
-const HTTP2: &[u8] = b"PRI";
+/// The first bytes of a connection that speaks HTTP/2. No HTTP/1.1 method begins with them.
+const HTTP2_PREFIX: &[u8] = b"PRI";
 /// The preface that an HTTP/2 client sends before its first frame.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -27,7 +27,7 @@ pub enum Scope {
     Monitoring,
 }
 
-/// A connection whose first bytes choose its protocol.
+/// A connection whose protocol is detected from its first bytes.
 pub(crate) struct Connection {
     pub scope: Scope,
     /// The client's address and user, and the user agent of its last request.
@@ -75,7 +75,7 @@ impl Connection {
         }
     }
 
-    /// The client has closed its sending direction.
+    /// Records that the client has half-closed the connection.
     pub fn end_of_input(&mut self) {
         self.has_ended = true;
         if let Some(protocol) = &mut self.protocol {
@@ -85,7 +85,7 @@ impl Connection {
 
     /// Whether the client has begun to send the HTTP/2 preface, and has received no response yet.
     pub fn begins_http2(&self) -> bool {
-        self.first_bytes.starts_with(HTTP2)
+        self.first_bytes.starts_with(HTTP2_PREFIX)
     }
 
     /// Makes all possible progress without blocking.
@@ -108,7 +108,7 @@ impl Connection {
             return None;
         }
         let body_max = if self.scope == Scope::Monitoring { MONITORING_BODY_MAX } else { BODY_MAX };
-        let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2) {
+        let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
             Box::new(Http2Connection::new(opened_at, self.names.clone(), body_max))
         } else {
             Box::new(Http1Connection::new(opened_at, self.names.clone(), body_max))

@@ -1,4 +1,4 @@
-//! The errors of calls, with the codes of gRPC and the texts of etcd.
+//! Call errors, with gRPC's status codes and etcd's error texts.
 //!
 //! Clients compare the whole text of an error, so these texts must not change.
 
@@ -36,7 +36,7 @@ impl Error {
         )
     }
 
-    /// The error of a message with more than `limit` bytes.
+    /// The error for a message with more than `limit` bytes.
     pub fn too_long(length: usize, limit: usize) -> Self {
         Self::with(ResourceExhausted, format!("grpc: received message larger than max ({length} vs. {limit})"))
     }

@@ -29,7 +29,7 @@ const REPLY_MAX: usize = 16 << 20;
 /// Maximum number of headers in a request. `hyper` has the same limit for HTTP/1.1.
 pub(crate) const HEADER_COUNT_MAX: usize = 100;
 
-/// Bytes that the head of a request takes in memory. This can exceed the bytes received, because HTTP/2 can encode a
+/// The size of a request's head in memory. This can exceed the bytes received, because HTTP/2 can encode a
 /// header in one byte.
 pub(crate) fn head_bytes(head: &http::request::Parts) -> usize {
     const ENTRY_BYTES: usize = 160;
@@ -45,7 +45,7 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_begun: bool,
-    /// Parts of the body, each with the length of the message in it.
+    /// Parts of the body, each with the protobuf length of the message that it carries.
     pub parts: VecDeque<(Bytes, usize)>,
     /// The body has no further parts.
     pub is_complete: bool,
@@ -65,7 +65,7 @@ impl Exchange {
         match decode(method, &request, names) {
             Ok((method, messages)) => {
                 self.call = Some((method, Bytes::new()));
-                // The gateway of etcd forwards headers with this prefix as gRPC metadata.
+                // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
                 let needs_leader =
                     request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
                 let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
@@ -148,7 +148,7 @@ impl Exchange {
                 self.respond(response(StatusCode::OK, text));
             }
             Err(error) if method.is_server_streaming => {
-                self.respond(response(error.code.http_status(), last_line(&error)))
+                self.respond(response(error.code.http_status(), error_line(&error)))
             }
             Err(error) => self.respond(refusal(error.code.http_status(), &error)),
         }
@@ -186,7 +186,7 @@ pub(crate) fn refusal(status: StatusCode, error: &Error) -> Response<Bytes> {
 }
 
 /// The last line of a stream that has failed.
-fn last_line(error: &Error) -> String {
+fn error_line(error: &Error) -> String {
     let status = error.code.http_status();
     let error = json!({
         "grpc_code": error.code as u32,

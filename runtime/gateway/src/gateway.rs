@@ -44,7 +44,7 @@ impl Default for Limits {
     }
 }
 
-/// An HTTP request outside the API of etcd. The driver answers it with [`Gateway::respond_to`].
+/// An HTTP request outside the etcd API. The driver answers it with [`Gateway::respond_to`].
 #[derive(Debug)]
 pub struct HttpRequest {
     pub id: HttpRequestId,
@@ -53,11 +53,11 @@ pub struct HttpRequest {
     pub request: Request<Bytes>,
 }
 
-/// Serves the clients of etcd at one member.
+/// Serves etcd clients at one member.
 ///
 /// The driver calls [`Gateway::turn`] after passing any input to the gateway, and at [`Gateway::deadline`]. Then the
 /// driver passes [`Gateway::take_inputs`] to the node, and sends the output of the connections that
-/// [`Gateway::take_unsent`] names.
+/// [`Gateway::take_unsent`] returns.
 pub struct Gateway {
     limits: Limits,
     names: Rc<Names>,
@@ -65,8 +65,9 @@ pub struct Gateway {
     /// Connections that may have pending work.
     active: BTreeSet<ConnectionId>,
     unsent: BTreeSet<ConnectionId>,
-    /// Connections with compressed messages. The next field is the round-robin position among them.
+    /// Connections with compressed messages.
     compressed: BTreeSet<ConnectionId>,
+    /// The round-robin position in `compressed`.
     decompress_next: ConnectionId,
     /// The sum of [`Connection::memory`].
     memory: usize,
@@ -79,7 +80,7 @@ pub struct Gateway {
     outcomes: Vec<(HttpRequestId, Outcome)>,
     /// Requests that have no response yet, whether or not the driver has taken them.
     unanswered: BTreeSet<StreamId>,
-    /// The number of calls and unanswered requests, by connection. Connections without any are not listed.
+    /// The number of calls and unanswered requests, by connection. Idle connections are not listed.
     busy: BTreeMap<ConnectionId, usize>,
     responses: BTreeMap<u16, u64>,
     refused_calls: u64,
@@ -134,7 +135,7 @@ impl Gateway {
         self.active.insert(connection);
     }
 
-    /// Restricts the further requests of a connection, or lifts a restriction.
+    /// Restricts which requests a connection may make from now on, or lifts a restriction.
     pub fn set_scope(&mut self, connection: ConnectionId, scope: Scope) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.scope = scope;
@@ -150,7 +151,7 @@ impl Gateway {
     }
 
     /// The caller of a request. A connection rarely changes its user agent, so most requests allocate nothing.
-    fn identify(&mut self, connection: ConnectionId, user_agent: Option<&http::HeaderValue>) -> Caller {
+    fn caller_of(&mut self, connection: ConnectionId, user_agent: Option<&http::HeaderValue>) -> Caller {
         let Some(Connection { caller, .. }) = self.connections.get_mut(&connection) else { return Caller::ANONYMOUS };
         let program = user_agent.map_or(&[][..], |agent| &agent.as_bytes()[..agent.len().min(Caller::PROGRAM_MAX)]);
         if caller.borrowed().program().unwrap_or_default().as_bytes() != program {
@@ -183,7 +184,7 @@ impl Gateway {
         self.protocol(connection).is_none_or(Protocol::takes_input)
     }
 
-    /// The client has closed its sending direction. The gateway closes the connection after the last response.
+    /// Records that the client has half-closed the connection. The gateway closes it after the last response.
     pub fn end_of_input(&mut self, connection: ConnectionId) {
         if let Some(open) = self.connections.get_mut(&connection) {
             open.end_of_input();
@@ -239,7 +240,7 @@ impl Gateway {
         self.calls.watches()
     }
 
-    /// Number of responses other than gRPC, by HTTP status.
+    /// Number of non-gRPC responses, by HTTP status.
     pub fn responses(&self) -> &BTreeMap<u16, u64> {
         &self.responses
     }
@@ -257,11 +258,11 @@ impl Gateway {
 
     /// The share of each connection in [`Gateway::memory`].
     pub fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
-        let mut all: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();
+        let mut shares: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();
         for (call, stream) in &self.stream_of {
-            *all.entry(stream.connection).or_default() += self.calls.memory_of(*call);
+            *shares.entry(stream.connection).or_default() += self.calls.memory_of(*call);
         }
-        all
+        shares
     }
 
     /// Takes the requests that the driver has to answer. It must eventually answer each one.
@@ -356,7 +357,7 @@ impl Gateway {
         self.turn_without_member(now);
     }
 
-    /// As [`Gateway::turn`], while the member is starting. Calls are refused, and HTTP/2 connections are closed.
+    /// Like [`Gateway::turn`], but while the member is starting. Calls are refused, and HTTP/2 connections are closed.
     pub fn turn_without_member(&mut self, now: Time) {
         let mut budget = DECOMPRESSED_PER_TURN;
         loop {
@@ -406,9 +407,10 @@ impl Gateway {
         let mut events = Vec::new();
         // Do not answer the preface while starting: a gRPC client would then send calls here, and such a client does
         // not retry a refused write.
-        let is_early = connection.begins_http2() && !self.calls.has_member() && connection.scope != Scope::Monitoring;
+        let is_premature =
+            connection.begins_http2() && !self.calls.has_member() && connection.scope != Scope::Monitoring;
         let result =
-            if is_early { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
+            if is_premature { Err("the member is starting".to_owned()) } else { connection.advance(now, &mut events) };
         if result.is_ok() && connection.protocol().is_some_and(Protocol::has_compressed) {
             self.compressed.insert(number);
         }
@@ -460,7 +462,7 @@ impl Gateway {
         let id = |number| StreamId { connection, number };
         match event {
             Event::Open { stream, path, user_agent, needs_leader } => {
-                let caller = self.identify(connection, user_agent.as_ref());
+                let caller = self.caller_of(connection, user_agent.as_ref());
                 self.open(id(stream), &path, caller, needs_leader);
             }
             Event::Message { stream, message } => self.deliver(id(stream), CallEvent::Message(message)),
@@ -472,7 +474,7 @@ impl Gateway {
                 }
             }
             Event::Request { stream, request } => {
-                let caller = self.identify(connection, request.headers().get(http::header::USER_AGENT));
+                let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
                 *self.busy.entry(connection).or_default() += 1;
                 self.unanswered.insert(id(stream));
                 self.requests.push(HttpRequest {

@@ -1,4 +1,4 @@
-//! The parts of gRPC that are the same for servers and clients: the prefix of messages, gzip, and the text of errors.
+//! The parts of gRPC that are the same for servers and clients: message prefixes, gzip, and error texts.
 
 use crate::error::{self, Code, Error};
 use flate2::bufread::GzDecoder;
@@ -13,7 +13,7 @@ pub(crate) fn prefix(message: &[u8]) -> [u8; PREFIX] {
     [0, a, b, c, d]
 }
 
-/// The length of the first message in `data` with its prefix, once the prefix has arrived. Fails if the message has
+/// The length of the first message in `data`, prefix included, once the prefix has arrived. Fails if the message has
 /// more than `limit` bytes.
 pub(crate) fn message_length(data: &[u8], limit: usize) -> Result<Option<usize>, Error> {
     let Some(([flag, length @ ..], _)) = data.split_first_chunk::<PREFIX>() else { return Ok(None) };

@@ -43,8 +43,9 @@ const IDLE_TIMEOUT: Span = Span::secs(60);
 struct CurrentRequest {
     /// Number of requests so far.
     number: u32,
-    /// The size in bytes of the request's head, while its body is still arriving. The next field holds the body so far.
+    /// The size in bytes of the request's head, while its body is still arriving.
     head_bytes: usize,
+    /// The part of the body that has arrived.
     body: Vec<u8>,
     /// A complete request that waits to be served.
     request: Option<Request<Bytes>>,
@@ -71,7 +72,7 @@ impl Service<Request<Incoming>> for Handler {
             let (number, status) = (current.borrow().number.wrapping_add(1), current.borrow().status);
             *current.borrow_mut() =
                 CurrentRequest { number, status, head_bytes: head_bytes(&head), ..CurrentRequest::default() };
-            let is_within_limit = collect(body, body_max, &current).await?;
+            let is_within_limit = read_body(body, body_max, &current).await?;
             current.borrow_mut().head_bytes = 0;
             let body = std::mem::take(&mut current.borrow_mut().body).into();
             if is_within_limit {
@@ -80,9 +81,9 @@ impl Service<Request<Incoming>> for Handler {
             } else {
                 current.borrow_mut().exchange.refuse_long_body(body_max);
             }
-            let respond =
+            let poll_response =
                 |_: &mut Context<'_>| current.borrow_mut().exchange.head.take().map_or(Poll::Pending, Poll::Ready);
-            let response = poll_fn(respond).await;
+            let response = poll_fn(poll_response).await;
             current.borrow_mut().status = Some(response.status());
             Ok(response.map(|()| ResponseBody(current)))
         })
@@ -90,7 +91,7 @@ impl Service<Request<Incoming>> for Handler {
 }
 
 /// Reads the body of the current request. Returns false if the body is longer than `max`.
-async fn collect(body: Incoming, max: usize, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
+async fn read_body(body: Incoming, max: usize, current: &RefCell<CurrentRequest>) -> Result<bool, hyper::Error> {
     let mut body = pin!(body);
     if body.size_hint().lower() > max as u64 {
         return Ok(false);
@@ -237,8 +238,8 @@ impl Protocol for Http1Connection {
 
     fn buffered_bytes(&self) -> usize {
         let current = self.current.borrow();
-        let request = current.request.as_ref().map_or(0, |request| request.body().len());
-        self.pipe.unread() + current.head_bytes + current.body.len() + request + current.exchange.buffered_bytes()
+        let request_bytes = current.request.as_ref().map_or(0, |request| request.body().len());
+        self.pipe.unread() + current.head_bytes + current.body.len() + request_bytes + current.exchange.buffered_bytes()
     }
 
     fn stop(&mut self) {

@@ -3,7 +3,7 @@
 use iosdb_core::ConnectionId;
 use std::ops::RangeInclusive;
 
-/// A call of a method of etcd. No number is used twice.
+/// Identifies a call to an etcd method. No number is used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct CallId(pub u64);
 
@@ -31,6 +31,6 @@ pub struct HttpRequestId(pub(crate) HttpOrigin);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum HttpOrigin {
     Client(StreamId),
-    /// The health service of gRPC asks for `/readyz`.
+    /// The gRPC health service requests `/readyz`.
     ReadinessCheck(RequestId),
 }

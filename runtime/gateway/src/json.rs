@@ -21,7 +21,7 @@ const OLD_PREFIXES: [&str; 2] = ["/v3beta/", "/v3alpha/"];
 const DESERIALIZE_OPTIONS: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
 const SERIALIZE_OPTIONS: SerializeOptions = SerializeOptions::new().use_proto_field_name(true);
 
-/// A method that can be called by JSON.
+/// A method that can be called through the JSON gateway.
 #[derive(Debug)]
 pub(crate) struct Method {
     /// The method's path in gRPC.
@@ -46,17 +46,17 @@ fn paths(pool: &DescriptorPool, method: &MethodDescriptor) -> Vec<String> {
     let options = method.options();
     let rule = options.get_extension(&extension);
     let rule = rule.as_message().expect("a rule is a message");
-    let more = rule.get_field_by_name("additional_bindings").expect("a rule may have more of them");
-    let more = more.as_list().expect("they are a list").iter().filter_map(|rule| rule.as_message());
+    let bindings = rule.get_field_by_name("additional_bindings").expect("a rule may have more of them");
+    let bindings = bindings.as_list().expect("they are a list").iter().filter_map(|rule| rule.as_message());
     let path = |rule: &DynamicMessage| rule.get_field_by_name("post")?.as_str().map(str::to_owned);
-    [rule].into_iter().chain(more).filter_map(path).filter(|path| !path.is_empty()).collect()
+    [rule].into_iter().chain(bindings).filter_map(path).filter(|path| !path.is_empty()).collect()
 }
 
 /// Looks up the method at a path. Returns `None` if the path is outside the JSON gateway.
 pub(crate) fn find(uri: &Uri) -> Option<Result<&'static Method, Error>> {
     let path = uri.path();
-    let old = OLD_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)).map(|rest| format!("/v3/{rest}"));
-    let path = old.as_deref().unwrap_or(path);
+    let v3_path = OLD_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)).map(|rest| format!("/v3/{rest}"));
+    let path = v3_path.as_deref().unwrap_or(path);
     path.starts_with("/v3/").then(|| METHODS.get(path).ok_or(error::NO_PATH))
 }
 

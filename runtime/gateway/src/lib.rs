@@ -25,8 +25,8 @@
 //! - *Transport*: a [connection] turns bytes into calls, and replies into bytes. There is gRPC over [HTTP/2](http2),
 //!   and [JSON](exchange) over HTTP/2 and [HTTP/1.1](http1). The libraries behind them, `h2` and `hyper`, need no
 //!   socket and no async runtime either.
-//! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, messages of the client, replies,
-//!   and an error at its end. Nothing in this layer depends on the transport.
+//! - *Calls*: each call is a future over its own inbox ([`calls`]). It has a method, the client's messages, replies,
+//!   and a final status. Nothing in this layer depends on the transport.
 //! - *Services*: one function for each method translates between the messages of etcd and the requests of the store
 //!   ([`services`]). Revisions, transactions, leases and watches are implemented by the store.
 //! - *Sessions*: all calls share a few [sessions] with the cluster, which retry requests and execute each at most once.
@@ -34,7 +34,7 @@
 //! Futures are only a way to write state machines here. The gateway polls a call when something has arrived for it,
 //! with a waker that does nothing.
 //!
-//! [`client`] is the client side, with which `ios import --etcd` reads from a server of etcd.
+//! [`client`] is the client side of the protocol. `ios import --etcd` uses it to read from an etcd server.
 
 pub mod messages;
 mod authority;

@@ -17,8 +17,8 @@ use std::{
 const SHARED_MIN: usize = 64 << 10;
 /// Maximum number of different replies in the cache.
 const CACHED_MAX: usize = 64;
-/// Replies are first compared by a prefix of this many bytes, and only one match is then compared in full. The prefix
-/// holds the first key and its revisions.
+/// Replies are first compared by a prefix of this many bytes, and only the newest match is then compared in full. The
+/// prefix holds the first key and its revisions.
 const PREFIX_LENGTH: usize = 512;
 /// The protobuf tag of field 1. In etcd's replies, that field is the header.
 const HEADER_TAG: u8 = 0x0a;
@@ -54,12 +54,12 @@ impl SharedReplies {
 
     fn find(&self, body: &[u8]) -> Option<Arc<Bytes>> {
         let is_similar =
-            |known: &Arc<Bytes>| known.len() == body.len() && known[..PREFIX_LENGTH] == body[..PREFIX_LENGTH];
-        self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(|known| known[..] == *body)
+            |cached: &Arc<Bytes>| cached.len() == body.len() && cached[..PREFIX_LENGTH] == body[..PREFIX_LENGTH];
+        self.0.iter().rev().filter_map(Weak::upgrade).find(is_similar).filter(|cached| cached[..] == *body)
     }
 
     fn remember(&mut self, body: Bytes) -> Arc<Bytes> {
-        self.0.retain(|known| known.strong_count() > 0);
+        self.0.retain(|cached| cached.strong_count() > 0);
         if self.0.len() == CACHED_MAX {
             self.0.pop_front();
         }
@@ -79,7 +79,7 @@ mod tests {
     use prost::Message;
 
     /// Splits a reply whose value ends with `last`, and checks that nothing is lost.
-    fn body(shared: &mut SharedReplies, revision: i64, last: u8) -> Bytes {
+    fn split_body(shared: &mut SharedReplies, revision: i64, last: u8) -> Bytes {
         let value = [&[b'v'; SHARED_MIN][..], &[last]].concat().into();
         let header = Some(ResponseHeader { revision, ..Default::default() });
         let kvs = vec![KeyValue { value, ..Default::default() }];
@@ -92,17 +92,17 @@ mod tests {
     #[test]
     fn only_replies_with_equal_bodies_share_their_memory() {
         let shared = &mut SharedReplies::default();
-        let first = body(shared, 1, 0);
-        assert_eq!(body(shared, 1 << 40, 0).as_ptr(), first.as_ptr());
-        assert_ne!(body(shared, 1, 1).as_ptr(), first.as_ptr());
+        let first = split_body(shared, 1, 0);
+        assert_eq!(split_body(shared, 1 << 40, 0).as_ptr(), first.as_ptr());
+        assert_ne!(split_body(shared, 1, 1).as_ptr(), first.as_ptr());
     }
 
     #[test]
     fn cache_is_bounded_and_keeps_no_reply_alive() {
         let shared = &mut SharedReplies::default();
-        let unsent: Vec<_> = (0..2 * CACHED_MAX as u8).map(|last| body(shared, 1, last)).collect();
+        let unsent: Vec<_> = (0..2 * CACHED_MAX as u8).map(|last| split_body(shared, 1, last)).collect();
         assert_eq!(shared.0.len(), CACHED_MAX);
         drop(unsent);
-        assert!(shared.0.iter().all(|known| known.upgrade().is_none()));
+        assert!(shared.0.iter().all(|cached| cached.upgrade().is_none()));
     }
 }

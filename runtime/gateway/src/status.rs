@@ -13,7 +13,7 @@ pub struct MemberStatus {
     pub oldest: Revision,
     pub usage: Usage,
     pub storage: Storage,
-    /// The time of day in nanoseconds since 1970.
+    /// The wall-clock time in nanoseconds since 1970.
     pub unix_ns: u64,
 }
 

@@ -23,7 +23,7 @@ pub(crate) const MESSAGE_MAX: usize = 2 << 20;
 /// Maximum received bytes buffered while the library pauses reading. `hyper` pauses until a request is answered, and
 /// `h2` until the client has read the answer to a ping.
 pub(crate) const INPUT_MAX: usize = 256 << 10;
-/// Bytes that may wait for the socket before a library has to stop writing.
+/// Maximum bytes buffered for the socket. At this limit the library has to stop writing.
 pub(crate) const OUTPUT_MAX: usize = 256 << 10;
 /// An output buffer above this size is freed once its data is sent, because the connection may never need it again.
 const OUTPUT_RETAINED_MAX: usize = 32 << 10;
@@ -46,14 +46,14 @@ pub(crate) enum Event {
         stream: u32,
         message: Bytes,
     },
-    /// An HTTP request that starts no call. The driver answers it.
+    /// A plain HTTP request that does not start a call. The driver answers it.
     Request {
         stream: u32,
         request: Request<Bytes>,
     },
     /// A response has begun, with this HTTP status.
     Responded(StatusCode),
-    /// The client sends no more messages in this call.
+    /// The client has finished sending messages in this call.
     End {
         stream: u32,
     },
@@ -180,14 +180,14 @@ impl Pipe {
         if output.len() > OUTPUT_RETAINED_MAX { std::mem::take(output).freeze() } else { output.split().freeze() }
     }
 
-    /// Gives received bytes to `take`, at most `room` of them. At the end of the input, no bytes are passed.
-    fn read(&self, room: usize, take: impl FnOnce(&[u8])) -> Poll<io::Result<()>> {
+    /// Passes up to `max_bytes` received bytes to `consume`. At the end of the input, it passes an empty slice.
+    fn read(&self, max_bytes: usize, consume: impl FnOnce(&[u8])) -> Poll<io::Result<()>> {
         let buffers = &mut *self.0.borrow_mut();
         if buffers.input.is_empty() && !buffers.has_ended {
             return Poll::Pending;
         }
-        let length = buffers.input.len().min(room);
-        take(&buffers.input[..length]);
+        let length = buffers.input.len().min(max_bytes);
+        consume(&buffers.input[..length]);
         buffers.input.advance(length);
         if buffers.input.is_empty() && std::mem::take(&mut buffers.is_input_large) {
             buffers.input = BytesMut::new();

@@ -1,5 +1,5 @@
 //! The version of etcd that a member reports. Clients enable features by this version, and some refuse old ones:
-//! Kubernetes asks for the progress of watches only from 3.5.13 on, and `kubeadm` 1.34 demands 3.5.24.
+//! Kubernetes asks for the progress of watches only from 3.5.13 on, and `kubeadm` 1.34 requires 3.5.24.
 
 use std::{fmt, str::FromStr};
 

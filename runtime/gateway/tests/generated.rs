@@ -29,12 +29,12 @@ fn generated_messages_match_their_definitions() {
     for package in PACKAGES {
         let code = &generated[&prost_build::Module::from_protobuf_package_name(package)];
         let code = header(package) + code;
-        compare(&root.join(format!("src/messages/{package}.rs")), code.as_bytes());
+        assert_up_to_date(&root.join(format!("src/messages/{package}.rs")), code.as_bytes());
     }
-    compare(&root.join("src/messages/definitions.bin"), &compiler.encode_file_descriptor_set());
+    assert_up_to_date(&root.join("src/messages/definitions.bin"), &compiler.encode_file_descriptor_set());
 }
 
-fn compare(path: &Path, expected: &[u8]) {
+fn assert_up_to_date(path: &Path, expected: &[u8]) {
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         fs::write(path, expected).expect("the messages can be written");
     }

@@ -29,7 +29,7 @@ impl Clock {
     }
 }
 
-/// How long from `now` until `deadline`, or zero if it has passed. For system calls that take a timeout.
+/// The time from `now` until `deadline`, or zero if it has passed. For system calls that take a timeout.
 pub fn until(now: Time, deadline: Time) -> Duration {
     Duration::from_nanos(deadline.since(now).0)
 }

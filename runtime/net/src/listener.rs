@@ -32,7 +32,7 @@ const ACCEPTS_PER_TURN: usize = 16;
 /// Why a socket cannot listen.
 #[derive(Debug)]
 pub enum ListenError {
-    /// A system call has failed. `kind` names the expected clients.
+    /// A system call has failed. `kind` says who the socket is for, such as "peers".
     Socket { address: SocketAddr, kind: &'static str, error: io::Error },
     /// The address is not of the form `host:port`.
     Name { name: String, error: io::Error },
@@ -100,11 +100,11 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds a socket to `name`, a `host:port`. `kind` names the expected clients in messages. Waits as long as the
+    /// Binds a socket to `name`, a `host:port`. `kind` says who the socket is for, in messages. Waits while the
     /// name cannot be resolved, or resolves to an address that this machine does not have.
     #[expect(clippy::disallowed_methods, reason = "a member that cannot listen yet has nothing else to do")]
     pub fn bind(name: &str, kind: &'static str) -> Result<BoundSocket, ListenError> {
-        let (mut clock, mut limit) = (Clock::default(), LogLimiter::default());
+        let (mut clock, mut log_limiter) = (Clock::default(), LogLimiter::default());
         loop {
             let (address, error) = match names::resolve(name) {
                 Ok(address) => match bind_to(address) {
@@ -117,7 +117,7 @@ impl Listener {
                 }
                 Err(error) => (None, error),
             };
-            if limit.record(clock.now()).is_some() {
+            if log_limiter.record(clock.now()).is_some() {
                 log_wait(name, address, kind, &error);
             }
             thread::sleep(RETRY_AFTER);
@@ -147,7 +147,7 @@ impl Listener {
         self.at = self.at.or(Some(Time::ZERO));
     }
 
-    /// When [`Listener::accept`] is due even without an event.
+    /// When to call [`Listener::accept`], even if no event arrives.
     pub fn deadline(&self) -> Option<Time> {
         self.at
     }
@@ -160,7 +160,7 @@ impl Listener {
                 break;
             }
             match self.socket.accept() {
-                Ok((socket, address)) => match self.pipe(socket) {
+                Ok((socket, address)) => match self.new_pipe(socket) {
                     Ok(pipe) => accepted.push((pipe, address)),
                     Err(error) => self.log_failure(now, &error),
                 },
@@ -175,7 +175,7 @@ impl Listener {
         accepted
     }
 
-    fn pipe(&self, socket: TcpStream) -> io::Result<Pipe> {
+    fn new_pipe(&self, socket: TcpStream) -> io::Result<Pipe> {
         let pipe = Pipe::new(socket);
         pipe.set_nodelay()?;
         Ok(match &self.certificates {
@@ -230,15 +230,15 @@ mod tests {
     fn an_iteration_accepts_a_limited_number_of_connections() {
         let mut listener = Listener::bind("127.0.0.1:0", "clients").unwrap().listen(None).unwrap();
         let address = listener.address().unwrap();
-        let batch: Vec<_> = (0..ACCEPTS_PER_TURN + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
+        let clients: Vec<_> = (0..ACCEPTS_PER_TURN + 3).map(|_| TcpStream::connect(address).unwrap()).collect();
         let first = listener.accept(Time(1));
         assert_eq!(
             (first.len(), listener.deadline()),
             (ACCEPTS_PER_TURN, Some(Time::ZERO)),
-            "the others have their turn soon"
+            "the remaining connections are due at once"
         );
         assert_eq!((listener.accept(Time(1)).len(), listener.deadline()), (3, None));
-        drop(batch);
+        drop(clients);
     }
 
     #[test]
@@ -248,8 +248,8 @@ mod tests {
         assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
         let _listener = bound.listen(None).unwrap();
         TcpStream::connect(address).unwrap();
-        let taken = Listener::bind(&address.to_string(), "peers").unwrap_err().to_string();
-        assert!(taken.contains("cannot listen for peers") && taken.contains("the address is in use"), "{taken}");
+        let error = Listener::bind(&address.to_string(), "peers").unwrap_err().to_string();
+        assert!(error.contains("cannot listen for peers") && error.contains("the address is in use"), "{error}");
         assert!(Listener::bind("nonsense", "peers").unwrap_err().to_string().contains("cannot listen on nonsense"));
     }
 }

@@ -96,7 +96,7 @@ impl<K: PartialEq> Resolver<K> {
 
     /// Cancels all requests of a requester.
     pub fn cancel(&mut self, requester: &K) {
-        self.waiting.values_mut().for_each(|waiting| waiting.retain(|waits| waits != requester));
+        self.waiting.values_mut().for_each(|waiting| waiting.retain(|other| other != requester));
     }
 
     /// The next finished lookup: the name, its requesters, and one or more addresses or the error.
@@ -110,17 +110,17 @@ impl<K: PartialEq> Resolver<K> {
     }
 }
 
-fn report(to: &Sender<LookupResult>, waker: &Waker, results: LookupResult) {
+fn report(sender: &Sender<LookupResult>, waker: &Waker, result: LookupResult) {
     // The loop may have ended meanwhile.
-    if to.send(results).is_ok()
+    if sender.send(result).is_ok()
         && let Err(error) = waker.wake()
     {
         tracing::error!(%error, "cannot wake the event loop; it will notice the resolved name at its next iteration");
     }
 }
 
-fn look_up(name: String, then: impl FnOnce(io::Result<Vec<SocketAddr>>) + Send + 'static) -> io::Result<()> {
-    std::thread::Builder::new().name("lookup".to_owned()).spawn(move || then(resolve_all(&name))).map(drop)
+fn look_up(name: String, on_done: impl FnOnce(io::Result<Vec<SocketAddr>>) + Send + 'static) -> io::Result<()> {
+    std::thread::Builder::new().name("lookup".to_owned()).spawn(move || on_done(resolve_all(&name))).map(drop)
 }
 
 fn resolve_all(name: &str) -> io::Result<Vec<SocketAddr>> {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_slow_lookup_times_out() {
-        let (_tell, results) = channel();
+        let (_sender, results) = channel();
         assert_eq!(wait_for(&results, Duration::from_millis(1)).unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(!Address::from("localhost:7200").find(Duration::from_secs(20)).unwrap().is_empty());
     }
@@ -153,17 +153,17 @@ mod tests {
     #[test]
     fn one_lookup_answers_all_requests_for_a_name_that_were_not_cancelled() {
         let mut poll = Poll::new().unwrap();
-        let mut names = Resolver::new(Arc::new(Waker::new(poll.registry(), Token(0)).unwrap()));
-        ["a", "b", "c"].into_iter().for_each(|requester| names.start(requester, "localhost:7200"));
-        names.cancel(&"b");
+        let mut resolver = Resolver::new(Arc::new(Waker::new(poll.registry(), Token(0)).unwrap()));
+        ["a", "b", "c"].into_iter().for_each(|requester| resolver.start(requester, "localhost:7200"));
+        resolver.cancel(&"b");
         let results = loop {
             poll.poll(&mut Events::with_capacity(1), Some(Duration::from_secs(20))).unwrap();
-            if let Some(results) = names.next_result() {
+            if let Some(results) = resolver.next_result() {
                 break results;
             }
         };
         assert_eq!((results.0.as_str(), results.1.as_slice()), ("localhost:7200", ["a", "c"].as_slice()));
         assert!(results.2.unwrap().iter().all(|address| address.port() == 7200));
-        assert!(names.next_result().is_none());
+        assert!(resolver.next_result().is_none());
     }
 }

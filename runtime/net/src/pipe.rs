@@ -26,9 +26,9 @@ const COALESCE_MAX: usize = 1 << 10;
 /// Largest buffer for small pieces that is kept after all data is sent.
 const RETAINED_MAX: usize = 8 << 10;
 /// Maximum bytes read from one connection in one loop iteration, so that a busy one does not starve the others.
-const SHARE_MAX: usize = 256 << 10;
+const READ_PER_TURN_MAX: usize = 256 << 10;
 
-/// A connection. Its owner reads and writes plain text, with or without TLS.
+/// A connection. Its owner reads and writes plaintext, with or without TLS.
 #[derive(Debug)]
 pub struct Pipe {
     socket: TcpStream,
@@ -69,7 +69,7 @@ impl fmt::Display for PipeError {
 impl std::error::Error for PipeError {}
 
 impl Pipe {
-    /// Takes a connection that is established, or being established.
+    /// Wraps a connection that is established, or being established.
     pub fn new(socket: TcpStream) -> Self {
         let (queue, small) = (VecDeque::new(), BytesMut::new());
         Self { socket, tls: None, readable: false, writable: false, ended: false, queue, small, queued: 0 }
@@ -95,8 +95,8 @@ impl Pipe {
         &mut self.socket
     }
 
-    /// Whether the connection is established. If so, also sets its options. An error means that it cannot be
-    /// established.
+    /// Returns whether the connection is established, and if so sets its options. An error means that the attempt to
+    /// connect has failed.
     pub fn establish(&self) -> io::Result<bool> {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
@@ -124,11 +124,11 @@ impl Pipe {
 
     /// Sets `TCP_USER_TIMEOUT`: the connection breaks if the other end acknowledges neither data nor keepalive probes
     /// for this long. Does nothing on systems other than Linux.
-    pub fn set_timeout(&self, idle: Duration) -> io::Result<()> {
+    pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        sockopt::set_tcp_user_timeout(&self.socket, idle.as_millis() as u32)?;
+        sockopt::set_tcp_user_timeout(&self.socket, timeout.as_millis() as u32)?;
         #[cfg(not(target_os = "linux"))]
-        let _ = idle;
+        let _ = timeout;
         Ok(())
     }
 
@@ -195,14 +195,14 @@ impl Pipe {
         scratch: &mut [u8],
         mut each: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let rest = share.saturating_sub(SHARE_MAX);
+        let stop_at = share.saturating_sub(READ_PER_TURN_MAX);
         if let Some(BatchRead { result, buffer }) = batched
             && let Some(read) = self.on_read(result, buffer.len())?
         {
             *share = share.saturating_sub(read);
             self.deliver(&buffer[..read], &mut each)?;
         }
-        while *share > rest
+        while *share > stop_at
             && let Some(read) = self.read(scratch)?
         {
             *share = share.saturating_sub(read);
@@ -211,7 +211,7 @@ impl Pipe {
         Ok(())
     }
 
-    /// Passes the plain text of received bytes to `each`.
+    /// Passes the plaintext of received bytes to `each`.
     #[inline]
     fn deliver<E: From<PipeError>>(
         &mut self,
@@ -299,7 +299,7 @@ impl Pipe {
     fn on_written(&mut self, result: io::Result<usize>) -> Result<(), PipeError> {
         match result {
             Ok(0) => return Err(PipeError::Closed),
-            Ok(written) => self.sent(written),
+            Ok(written) => self.discard_sent(written),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.writable = false,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(PipeError::Io(error)),
@@ -322,7 +322,7 @@ impl Pipe {
         self.socket.write_vectored(&pieces[..count])
     }
 
-    /// Queues the end of the TLS session, if there is one. Nothing may be queued afterwards.
+    /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards.
     pub fn finish(&mut self) {
         self.tls.iter_mut().for_each(|tls| tls.close());
         self.queue_encrypted();
@@ -333,7 +333,7 @@ impl Pipe {
         self.socket.shutdown(Shutdown::Write)
     }
 
-    fn sent(&mut self, mut written: usize) {
+    fn discard_sent(&mut self, mut written: usize) {
         self.queued -= written;
         if self.queued == 0 {
             self.queue.clear();

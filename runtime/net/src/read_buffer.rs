@@ -3,9 +3,9 @@
 use iosdb_core::wire::SmallPayloads;
 
 /// Maximum bytes read with one system call.
-const SCRATCH: usize = 64 << 10;
+const SCRATCH_BYTES: usize = 64 << 10;
 
-/// One thread reads one connection after the other through `scratch`. Short payloads are copied to `payloads`, long
+/// A single thread reads each connection in turn through `scratch`. Short payloads are copied to `payloads`, long
 /// ones get memory of their own. One buffer for all connections stays in the processor's cache; a buffer for each
 /// connection would not.
 #[derive(Debug)]
@@ -16,6 +16,6 @@ pub struct ReadBuffer {
 
 impl Default for ReadBuffer {
     fn default() -> Self {
-        Self { scratch: vec![0; SCRATCH], payloads: SmallPayloads::default() }
+        Self { scratch: vec![0; SCRATCH_BYTES], payloads: SmallPayloads::default() }
     }
 }

@@ -15,7 +15,7 @@ use std::{fmt, io};
 /// How often a client is told of progress while a slow connection transfers data in either direction.
 pub const PROGRESS_INTERVAL: Span = Span::millis(200);
 
-/// A connection and the frame that is being received.
+/// A connection and the decoder for its incoming frames.
 #[derive(Debug)]
 pub struct Stream<M> {
     pipe: Pipe,
@@ -53,7 +53,7 @@ impl From<FrameError> for StreamError {
 }
 
 impl<M: Framed> Stream<M> {
-    /// Takes a connection that is established, or being established.
+    /// Wraps a connection that is established, or being established.
     pub fn new(socket: TcpStream) -> Self {
         Self { pipe: Pipe::new(socket), reader: FrameReader::default() }
     }
@@ -86,7 +86,7 @@ impl<M: Framed> Stream<M> {
         self.pipe.queued()
     }
 
-    /// Passes each received message to `each`, reading no more bytes than one connection may read per loop iteration.
+    /// Passes each received message to `each`, up to a connection's read limit for one loop iteration.
     /// `batched` is what an io_uring batch has read.
     pub fn read(
         &mut self,

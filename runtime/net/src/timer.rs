@@ -1,7 +1,7 @@
 //! A timer that ends a poll at a deadline with more precision than the poll's own timeout (`timerfd` on Linux).
 //!
-//! The timeout of a poll is rounded up to whole milliseconds, which is longer than a request takes and than the
-//! adaptive batching delay. That timeout also makes the system set a timer for every wait, and cancel it again when
+//! The timeout of a poll is rounded up to whole milliseconds, and a millisecond exceeds both a request's latency and
+//! the adaptive batching delay. That timeout also makes the system set a timer for every wait, and cancel it when
 //! something else ends the wait, as it nearly always does. So this timer stays set across waits until it fires. As a
 //! result it can fire before the current deadline, and is then set again for the next wait.
 
@@ -24,10 +24,10 @@ impl Timer {
     /// [`crate::clock::Clock`]. This timer can also end the poll before `deadline`.
     pub fn timeout(&mut self, now: Time, deadline: Option<Time>) -> Option<Duration> {
         let deadline = deadline?;
-        let left = until(now, deadline);
+        let remaining = until(now, deadline);
         let is_set = now < self.set && self.set <= deadline;
-        if left.is_zero() || !is_set && !self.set_after(left) {
-            return Some(left);
+        if remaining.is_zero() || !is_set && !self.set_after(remaining) {
+            return Some(remaining);
         }
         if !is_set {
             self.set = deadline;
@@ -53,12 +53,12 @@ impl Timer {
         Ok(Self { timer, set: Time::ZERO })
     }
 
-    /// Sets the timer to fire after `left`. Returns false if the system refuses. The time is relative, because an
+    /// Sets the timer to fire after `remaining`. Returns false if the system refuses. The time is relative, because an
     /// absolute one would be missed if the clock was set meanwhile.
-    fn set_after(&mut self, left: Duration) -> bool {
+    fn set_after(&mut self, remaining: Duration) -> bool {
         use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
         let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let value = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: left.subsec_nanos().into() };
+        let value = Timespec { tv_sec: remaining.as_secs() as i64, tv_nsec: remaining.subsec_nanos().into() };
         let spec = Itimerspec { it_interval: zero, it_value: value };
         timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &spec).is_ok()
     }
@@ -111,11 +111,11 @@ mod tests {
         let Fixture { mut poll, mut events, mut clock, mut timer } = fixture();
         let span = Span::micros(200);
         let mut wait = || {
-            let begun = clock.now();
-            assert_eq!(timer.timeout(begun, Some(begun + span)), None, "the alarm ends the wait");
+            let started_at = clock.now();
+            assert_eq!(timer.timeout(started_at, Some(started_at + span)), None, "the timer ends the wait");
             poll.poll(&mut events, None).unwrap();
             timer.fired();
-            clock.now().since(begun)
+            clock.now().since(started_at)
         };
         let shortest = (0..20).map(|_| wait()).min().unwrap();
         assert!((span..Span::micros(900)).contains(&shortest), "{shortest}");
@@ -131,7 +131,7 @@ mod tests {
             assert_eq!((timer.timeout(now, Some(deadline)), timer.set), (None, set));
         }
         poll.poll(&mut events, None).unwrap();
-        assert!(!events.is_empty(), "too early for the last of them");
+        assert!(!events.is_empty(), "the timer fires before the last deadline");
         // A timer that has fired is set again, regardless of the current time.
         timer.fired();
         assert_eq!((timer.timeout(now, Some(later)), timer.set), (None, later));

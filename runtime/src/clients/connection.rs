@@ -6,7 +6,7 @@ use iosdb_gateway::Scope;
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError};
 use std::{net::SocketAddr, os::fd::BorrowedFd};
 
-/// Backpressure begins above this many bytes of unsent responses: the client's requests are not read.
+/// Backpressure begins above this many bytes of unsent responses: the member stops reading from the client.
 const HIGH_WATER: usize = 1 << 20;
 
 pub(super) enum Protocol {
@@ -18,7 +18,7 @@ pub(super) enum Protocol {
         /// The gateway takes no more input until the client has read a response.
         is_paused: bool,
     },
-    /// The last output is being sent, and then the client closes the connection. If this side closed it first, data
+    /// Sending the final output, then waiting for the client to close. If this side closed the connection first, data
     /// still in transit from the client would cause a TCP reset, which discards the output.
     Closing {
         /// The sending direction is closed. Each shutdown raises a poll event, so repeating it would keep the loop
@@ -43,7 +43,7 @@ pub(super) struct Connection {
     pub(super) identify_by: Time,
     /// When a request or a response last made progress.
     pub(super) active_at: Time,
-    /// The client has closed its sending direction, and all its data is read.
+    /// The client has closed its sending direction, and all its data has been read.
     pub(super) is_at_eof: bool,
     /// Whether the connection is listed in `Clients::readable`. The next field says the same for `Clients::unsent`.
     pub(super) is_readable: bool,
@@ -75,8 +75,8 @@ impl Connection {
     /// Chooses the protocol once the first byte has arrived, and returns the bytes read so far. One byte is enough:
     /// every native frame begins with [`MAGIC`], which is not ASCII, and every HTTP request begins with ASCII.
     pub(super) fn detect_protocol(&mut self) -> Result<Option<Vec<u8>>, PipeError> {
-        let first = match &mut self.protocol {
-            Protocol::Unknown(first) if !first.is_empty() => std::mem::take(first),
+        let first_bytes = match &mut self.protocol {
+            Protocol::Unknown(first_bytes) if !first_bytes.is_empty() => std::mem::take(first_bytes),
             _ => return Ok(None),
         };
         let tls = self.pipe.tls();
@@ -84,15 +84,15 @@ impl Connection {
             let invalid = |error| PipeError::Tls(format!("the common name in its certificate is no user: {error}"));
             self.caller = self.caller.with_user(&user).map_err(invalid)?;
         }
-        let is_native = tls.and_then(|tls| tls.alpn()).map_or(first[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
+        let is_native = tls.and_then(|tls| tls.alpn()).map_or(first_bytes[0] == MAGIC, |alpn| alpn == NATIVE_ALPN);
         self.protocol = match is_native && self.listener_scope != Scope::Monitoring {
             true => Protocol::Native(Native::default()),
             false => Protocol::Http { is_paused: false },
         };
-        Ok(Some(first))
+        Ok(Some(first_bytes))
     }
 
-    /// The requests that the client may currently make.
+    /// Which requests the client may currently make.
     pub(super) fn scope(&self) -> Scope {
         if self.is_surplus && self.listener_scope == Scope::Full { Scope::Surplus } else { self.listener_scope }
     }

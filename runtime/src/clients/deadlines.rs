@@ -14,15 +14,15 @@ pub(super) struct Deadlines {
 impl Deadlines {
     /// Sets the deadline of a connection, or removes it.
     pub(super) fn set(&mut self, connection: ConnectionId, at: Option<Time>) {
-        let before = match at {
+        let previous = match at {
             Some(at) => self.by_connection.insert(connection, at),
             None => self.by_connection.remove(&connection),
         };
-        if before == at {
+        if previous == at {
             return;
         }
-        if let Some(before) = before {
-            self.by_time.remove(&(before, connection));
+        if let Some(previous) = previous {
+            self.by_time.remove(&(previous, connection));
         }
         self.by_time.extend(at.map(|at| (at, connection)));
     }

@@ -1,4 +1,4 @@
-//! The client side of a member: all its addresses for clients, and all protocols at each of them.
+//! The client-facing side of a member: all its client listeners, each of which serves all protocols.
 //!
 //! ```text
 //! listeners --> table of connections --+--> native frames ---------------------------+--> inputs of the node
@@ -6,7 +6,7 @@
 //!                                                                       +--> router -+
 //! ```
 //! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
-//! methods in this file are the interface for the event loop, and pass only the values of the [seam](crate::seam).
+//! methods in this file are the interface for the event loop, and exchange only [seam](crate::seam) types with it.
 //!
 //! Peers are served first in every loop iteration. To keep iterations short, each iteration accepts, [reads](receive)
 //! and closes a limited number of clients.
@@ -43,7 +43,7 @@ use table::Table;
 
 /// Number of failed handshakes that are logged before rate limiting begins. Several are logged, because they might come
 /// from different clients.
-const HANDSHAKES_LOGGED: u32 = 10;
+const HANDSHAKE_LOG_BURST: u32 = 10;
 
 pub(crate) struct Clients {
     listeners: Vec<(Listener, Scope)>,
@@ -81,7 +81,7 @@ impl Clients {
             read_buffer: ReadBuffer::default(),
             encoder: Encoder::default(),
             handshake_failures: metrics.counter("ios_tls_handshake_failures_total", help),
-            handshake_log: LogLimiter::with_burst(HANDSHAKES_LOGGED),
+            handshake_log: LogLimiter::with_burst(HANDSHAKE_LOG_BURST),
             unidentified_log: LogLimiter::default(),
             error_log: LogLimiter::default(),
         }
@@ -131,16 +131,16 @@ impl Clients {
         (self.gateway.is_active() || self.gateway.deadline().is_some_and(|at| at <= now)).then_some(Detail::Basic)
     }
 
-    /// Advances the requests over HTTP and gRPC. This method and those below append requests for the node to `inputs`.
+    /// Advances the HTTP and gRPC requests. This method and those below append requests for the node to `inputs`.
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
         if let Some(diagnostics) = status.diagnostics {
             let reload_failures = self.tls_status().map_or(0, |tls| tls.reload_failures);
             self.router.render_pages(&mut self.gateway, &diagnostics, reload_failures);
         }
         let member = &status.member.status;
-        let follows = member.leader.is_some_and(|leader| leader != member.node);
+        let follows_other_member = member.leader.is_some_and(|leader| leader != member.node);
         self.gateway.turn(now, status.member);
-        self.router.route(now, &mut self.gateway, follows);
+        self.router.route(now, &mut self.gateway, follows_other_member);
         self.gateway.take_inputs(inputs);
     }
 
@@ -176,7 +176,7 @@ impl Clients {
         }
     }
 
-    /// The node has stopped: ends all requests over HTTP and gRPC.
+    /// The node has stopped: ends all HTTP and gRPC requests.
     pub(crate) fn stop(&mut self, now: Time) {
         self.router.stop(&mut self.gateway);
         self.gateway.stop(now);
@@ -187,7 +187,7 @@ impl Clients {
         self.unsent.len()
     }
 
-    /// Whether any response waits for its socket.
+    /// Whether any response is still waiting to be written to its socket.
     pub(crate) fn has_unsent(&self) -> bool {
         self.table.iter().any(|(_, connection)| connection.pipe.queued() > 0)
     }

@@ -22,7 +22,7 @@ pub(super) enum Admission {
 #[derive(Default)]
 pub(super) struct Native {
     reader: FrameReader<ClientRequest>,
-    /// A complete request has arrived at a time when the admission was `All`.
+    /// A complete request has been admitted under `Admission::All`.
     pub(super) is_identified: bool,
     /// The node has received a request on this connection, and so must be told when it closes.
     pub(super) is_known_to_node: bool,
@@ -62,8 +62,8 @@ impl Native {
         Ok(())
     }
 
-    /// Queues the refusals of the last read. Also tells a client on a slow link that its data is arriving; otherwise
-    /// the client would time out and send it again.
+    /// Queues the refusals that the last socket read produced. Also tells a client on a slow link that its data is
+    /// arriving; otherwise the client would time out and send it again.
     pub(super) fn respond(&mut self, now: Time, pipe: &mut Pipe) {
         let mut push = |response| pipe.push(Encoder::default().encode_for_one(&response).expect("it is short"));
         std::mem::take(&mut self.refusals).into_iter().for_each(&mut push);
@@ -86,7 +86,7 @@ impl Native {
         }
     }
 
-    /// Bytes of the request that is still arriving.
+    /// Bytes held for the request that is still arriving.
     pub(super) fn memory(&self) -> usize {
         self.reader.memory()
     }

@@ -26,7 +26,7 @@ impl Clients {
         for _ in 0..DEADLINES_PER_TURN {
             let Some(id) = self.table.due(now) else { break };
             let timeout = self.table.timeout(id, &self.gateway).filter(|(at, _)| *at <= now);
-            // An idle client of HTTP/2 is first asked to close the connection.
+            // An idle HTTP/2 client is first asked to close the connection.
             match timeout.filter(|_| !self.gateway.retire(now, id)) {
                 Some((_, why)) => self.close(now, id, why, inputs),
                 None => self.table.schedule(id, &self.gateway),
@@ -58,23 +58,23 @@ impl Clients {
 
     /// Reads from connections round-robin, until this iteration's read budget is used up.
     fn read_all(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        let (mut share, mut left, mut late) = (READ_PER_TURN, self.readable.len(), Vec::new());
-        while left > 0 && share > 0 {
-            let batch = left.min(BATCH_MAX);
-            self.io_batch.receive(self.readable.iter().take(batch).map(|id| self.table.get(*id)?.source()));
-            for index in 0..batch {
+        let (mut budget, mut remaining, mut deferred) = (READ_PER_TURN, self.readable.len(), Vec::new());
+        while remaining > 0 && budget > 0 {
+            let batch_size = remaining.min(BATCH_MAX);
+            self.io_batch.receive(self.readable.iter().take(batch_size).map(|id| self.table.get(*id)?.source()));
+            for index in 0..batch_size {
                 let id = self.readable.pop_front().expect("only the end of the queue is removed");
-                let is_late = share == 0;
-                if let Err(why) = self.read(now, id, index, &mut share, inputs) {
+                let is_budget_spent = budget == 0;
+                if let Err(why) = self.read(now, id, index, &mut budget, inputs) {
                     self.close(now, id, &why, inputs);
                 }
-                late.extend(self.readable.pop_back_if(|last| is_late && *last == id));
+                deferred.extend(self.readable.pop_back_if(|last| is_budget_spent && *last == id));
             }
-            left -= batch;
+            remaining -= batch_size;
         }
         // Connections that were reached after the read budget ran out, and still have data, go first in the next
         // iteration.
-        late.into_iter().rev().for_each(|id| self.readable.push_front(id));
+        deferred.into_iter().rev().for_each(|id| self.readable.push_front(id));
     }
 
     /// Reads from one connection. `index` is its position in the last io_uring batch. The error says why to close it.
@@ -83,7 +83,7 @@ impl Clients {
         now: Time,
         id: ConnectionId,
         index: usize,
-        share: &mut usize,
+        budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), String> {
         if let Some((idle, why)) = self.table.make_room_for(now, id, &self.gateway) {
@@ -99,13 +99,13 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        match self.read_socket(now, id, index, share, inputs) {
+        match self.read_socket(now, id, index, budget, inputs) {
             Ok(()) => {}
             Err(StreamError::Pipe(PipeError::Tls(why))) => {
                 self.report_handshake(now, id);
                 self.close_gracefully(now, id, &why, inputs);
             }
-            Err(lost) => return Err(lost.to_string()),
+            Err(error) => return Err(error.to_string()),
         }
         let connection = self.table.get_mut(id).expect("reading closes no connection");
         match &mut connection.protocol {
@@ -126,14 +126,14 @@ impl Clients {
         Ok(self.table.charge(id)?)
     }
 
-    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `share`, the
-    /// remaining read budget.
+    /// Passes the available bytes of a connection to its protocol, and subtracts their number from `budget`, the
+    /// bytes that this iteration may still read.
     fn read_socket(
         &mut self,
         now: Time,
         id: ConnectionId,
         index: usize,
-        share: &mut usize,
+        budget: &mut usize,
         inputs: &mut VecDeque<Input>,
     ) -> Result<(), StreamError> {
         let Self { table, gateway, io_batch, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
@@ -147,29 +147,29 @@ impl Clients {
             match protocol {
                 Protocol::Native(native) => native.receive((id, caller), bytes, admission, payloads, inputs)?,
                 Protocol::Http { .. } => gateway.receive(id, bytes),
-                Protocol::Unknown(first) => first.extend_from_slice(bytes),
+                Protocol::Unknown(first_bytes) => first_bytes.extend_from_slice(bytes),
                 Protocol::Closing { .. } => {}
             }
             Ok::<(), StreamError>(())
         };
         let Connection { pipe, protocol, caller, active_at, .. } = connection;
-        // While output waits, only sending counts as progress. Otherwise a client that never reads could stay for ever.
+        // While output is queued, only sending counts as progress, or a client that never reads would never time out.
         let is_progress = match protocol {
             Protocol::Closing { .. } => false,
             Protocol::Http { .. } => pipe.queued() == 0,
             _ => true,
         };
-        let result = pipe.read_share(io_batch.received(index), share, scratch, |bytes| {
+        let result = pipe.read_share(io_batch.received(index), budget, scratch, |bytes| {
             *active_at = if is_progress { now } else { *active_at };
             deliver(protocol, caller, gateway, bytes)
         });
-        if let Some(first) = connection.detect_protocol()? {
+        if let Some(first_bytes) = connection.detect_protocol()? {
             if let Protocol::Http { .. } = connection.protocol {
                 gateway.connect(id);
                 gateway.set_caller(id, connection.caller.clone());
                 gateway.set_scope(id, connection.scope());
             }
-            deliver(&mut connection.protocol, &mut connection.caller, gateway, &first)?;
+            deliver(&mut connection.protocol, &mut connection.caller, gateway, &first_bytes)?;
         }
         match (result, &connection.protocol) {
             // An HTTP client may close its sending direction and still wait for the response.

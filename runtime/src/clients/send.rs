@@ -14,7 +14,7 @@ use iosdb_net::BATCH_MAX;
 use std::{collections::VecDeque, io};
 
 impl Clients {
-    /// Queues a response of the node for a native client.
+    /// Queues the node's response for a native client.
     pub(super) fn queue_response(
         &mut self,
         now: Time,
@@ -106,7 +106,7 @@ impl Clients {
             Protocol::Native(native) => native.report_flow(id, is_full, inputs),
             Protocol::Http { is_paused } => {
                 *is_paused = !self.gateway.takes_input(id);
-                // Reading is paused, and a call can wait for ever. So only this check notices that the client is gone.
+                // Reading is paused and a call may never finish, so only this check notices that the client is gone.
                 if *is_paused && connection.pipe.has_ended() && self.gateway.has_call(id) {
                     return Err("closed by the client".to_owned());
                 }
@@ -130,7 +130,7 @@ impl Clients {
     }
 }
 
-/// Moves output of the gateway to its connection. Returns whether there was any.
+/// Moves the gateway's output for a connection to its send queue. Returns whether there was any.
 fn queue_output(gateway: &mut Gateway, id: ConnectionId, connection: &mut Connection) -> bool {
     let Protocol::Http { .. } = connection.protocol else { return false };
     let output = [gateway.take_output(id)];

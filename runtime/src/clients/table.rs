@@ -1,10 +1,10 @@
-//! The table of client connections, with all limits on their number, time and memory. It covers every address and every
-//! protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
+//! The table of client connections, with all their limits: number, timeouts and memory. It covers every address and
+//! every protocol. The table decides which connection to evict, and [`Clients`](super::Clients) closes it.
 //!
 //! *Number.* At [`ClientLimits::connections`], a new connection replaces an idle one that is not native. If there is
 //! none, it is a *surplus* connection: it may ask for status, health and metrics, all other requests are refused as
 //! overloaded, and it is closed soon. So probes and operators are answered under any load. Untrusted hosts might reach
-//! the `metrics` address. So that address gets only a small share of the limit, and its further connections are
+//! the `metrics` address. It therefore gets only a small share of the limit, and connections beyond that are
 //! surplus. Its connections are also the first to be closed when memory is short.
 //!
 //! *Time.* A connection is *unidentified* until its first request, which must arrive within [`IDENTIFY_TIMEOUT`]. After
@@ -12,7 +12,7 @@
 //! connections.
 //!
 //! *Memory.* A client that does not read its responses gets backpressure, but responses to its earlier writes still
-//! arrive; at [`QUEUE_MAX`] its connection is closed. All connections together hold at most [`ClientLimits::memory`]
+//! queue up; at [`QUEUE_MAX`] its connection is closed. All connections together hold at most [`ClientLimits::memory`]
 //! after each loop iteration. Above that, the connections that hold the most memory are closed.
 
 use super::{
@@ -35,9 +35,9 @@ use std::{
 
 /// Maximum number of connections above the limit. When another arrives, the oldest of them is closed.
 pub(crate) const SURPLUS_MAX: usize = 64;
-/// The share of the `metrics` address in the limit on connections: an eighth, and at most this number.
+/// The `metrics` address gets an eighth of the connection limit, capped at this number.
 const MONITORING_MAX: usize = 64;
-const MONITORING_PART: usize = 8;
+const MONITORING_DIVISOR: usize = 8;
 /// A connection is evicted only after this much silence, so that a busy client is not evicted between two requests.
 const EVICT_AFTER: Span = Span::secs(1);
 /// Pause between two searches for connections to evict. A search visits the whole table.
@@ -50,25 +50,25 @@ const IDENTIFY_TIMEOUT: Span = Span::secs(5);
 const SEND_TIMEOUT: Span = Span::secs(30);
 /// How long a client may take to close a connection after its last response.
 const CLOSE_TIMEOUT: Span = Span::secs(1);
-/// The system breaks a native connection if the client reads no data for this long, or answers no keepalive probe.
+/// The kernel aborts a native connection if the client reads no data for this long, or answers no keepalive probe.
 const TCP_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this long without traffic, TCP keepalive checks whether an HTTP client still exists.
 const HTTP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Maximum bytes of unsent responses for one native client. A single response may be longer.
 const QUEUE_MAX: usize = 8 << 20;
-/// Unidentified connections may together hold this fraction (one sixteenth) of the budget, so that a flood of garbage
-/// takes no memory from clients that are served.
-const UNIDENTIFIED_PART: usize = 16;
+/// Unidentified connections may together hold one sixteenth of the memory budget, so that a flood of garbage
+/// takes no memory from identified clients.
+const UNIDENTIFIED_DIVISOR: usize = 16;
 
 /// Limits on the resources that clients use, at all addresses and in all protocols together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClientLimits {
     /// Maximum number of connections at the same time.
     pub connections: usize,
-    /// Maximum bytes held for all connections together: incomplete requests, and unsent answers.
+    /// Maximum bytes held for all connections together: incomplete requests, and unsent responses.
     pub memory: usize,
-    /// A native connection without requests and answers for this long is closed; zero means never.
+    /// A native connection with no request or response for this long is closed; zero means never.
     pub idle: Span,
 }
 
@@ -86,12 +86,12 @@ impl ClientLimits {
         const CONNECTION_BYTES: usize = 16 << 10;
         const RESPONSE_MAX: usize = 2 << 20;
         const ITERATION_BYTES: usize = 32 << 20;
-        let requests = if unidentified > 0 { self.memory / UNIDENTIFIED_PART } else { 0 };
+        let requests = if unidentified > 0 { self.memory / UNIDENTIFIED_DIVISOR } else { 0 };
         let responses = (not_reading * (QUEUE_MAX + RESPONSE_MAX)).min(self.memory);
         (idle + unidentified + not_reading) * CONNECTION_BYTES + requests + responses + ITERATION_BYTES
     }
 
-    /// Maximum bytes of one reply of the gateway.
+    /// Maximum size of one gateway reply, in bytes.
     pub(crate) fn reply_max(&self) -> usize {
         (self.memory / 4).min(iosdb_gateway::Limits::default().reply)
     }
@@ -171,7 +171,7 @@ impl Table {
 
     /// Returns the connection, if any, that must be closed before a new one is inserted.
     pub(super) fn make_room(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
-        if self.has_room() && self.has_share(scope) {
+        if self.has_room() && self.is_below_share(scope) {
             return None;
         }
         self.evict(now, scope, gateway).or_else(|| {
@@ -182,10 +182,10 @@ impl Table {
 
     /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
     fn evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
-        if self.has_room() || !self.has_share(scope) {
+        if self.has_room() || !self.is_below_share(scope) {
             return None;
         }
-        let id = self.longest_idle(now, gateway)?;
+        let id = self.find_longest_idle(now, gateway)?;
         self.evicted.inc();
         if let Some(suppressed) = self.eviction_log.record(now) {
             let limit = self.limits.connections;
@@ -199,14 +199,14 @@ impl Table {
     }
 
     /// Whether the listeners with this scope have fewer connections than their share of the limit.
-    fn has_share(&self, scope: Scope) -> bool {
+    fn is_below_share(&self, scope: Scope) -> bool {
         scope != Scope::Monitoring
-            || self.monitoring < (self.limits.connections / MONITORING_PART).clamp(1, MONITORING_MAX)
+            || self.monitoring < (self.limits.connections / MONITORING_DIVISOR).clamp(1, MONITORING_MAX)
     }
 
     /// Finds the connection that has been idle longest. A native connection is never evicted: it might be silent
     /// because it waits for a watch or a lock.
-    fn longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
+    fn find_longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))
                 && !connection.is_surplus
@@ -233,7 +233,7 @@ impl Table {
         let id = self.next_id();
         connection.identify_by = now + IDENTIFY_TIMEOUT.times(if connection.pipe.tls().is_some() { 2 } else { 1 });
         let is_full = !self.has_room();
-        connection.is_surplus = is_full || !self.has_share(connection.listener_scope);
+        connection.is_surplus = is_full || !self.is_below_share(connection.listener_scope);
         if connection.is_surplus {
             self.surplus.push_back(id);
         } else {
@@ -265,7 +265,7 @@ impl Table {
     pub(super) fn promote(&mut self, id: ConnectionId) -> bool {
         let may_promote = !self.surplus.is_empty()
             && self.has_room()
-            && self.get(id).is_some_and(|it| self.has_share(it.listener_scope));
+            && self.get(id).is_some_and(|it| self.is_below_share(it.listener_scope));
         let Some(connection) = self.get_mut(id).filter(|it| may_promote && it.is_surplus) else { return false };
         connection.is_surplus = false;
         self.monitoring += usize::from(connection.listener_scope == Scope::Monitoring);
@@ -293,7 +293,7 @@ impl Table {
         self.schedule(id, gateway);
         match self.get(id) {
             Some(Connection { pipe, protocol: Protocol::Native(_), .. }) => {
-                // The intervals differ, so that clients which connected together are not probed at the same time.
+                // The interval varies by id, so that clients that connected together are not probed at the same time.
                 pipe.keep_alive(Duration::from_secs(60 + id.0 % 50))?;
                 pipe.set_timeout(TCP_TIMEOUT)
             }
@@ -344,10 +344,10 @@ impl Table {
         let Some(connection) = self.connections.get_mut(id.0) else { return Ok(()) };
         let bytes = connection.memory();
         let unidentified = if connection.is_identified() { 0 } else { bytes };
-        let before = std::mem::replace(&mut connection.charged, (bytes, unidentified));
-        self.memory = self.memory - before.0 + bytes;
-        self.unidentified_memory = self.unidentified_memory - before.1 + unidentified;
-        if unidentified > before.1 && self.unidentified_memory > self.limits.memory / UNIDENTIFIED_PART {
+        let previous = std::mem::replace(&mut connection.charged, (bytes, unidentified));
+        self.memory = self.memory - previous.0 + bytes;
+        self.unidentified_memory = self.unidentified_memory - previous.1 + unidentified;
+        if unidentified > previous.1 && self.unidentified_memory > self.limits.memory / UNIDENTIFIED_DIVISOR {
             return Err("connections without a complete request hold too much memory together");
         }
         Ok(())
@@ -359,19 +359,19 @@ impl Table {
         if excess == 0 {
             return Vec::new();
         }
-        let in_gateway = gateway.memory_by_connection();
-        let held = self.iter().map(|(id, it)| {
-            (it.listener_scope == Scope::Monitoring, it.charged.0 + in_gateway.get(&id).unwrap_or(&0), id)
+        let gateway_bytes = gateway.memory_by_connection();
+        let holders = self.iter().map(|(id, it)| {
+            (it.listener_scope == Scope::Monitoring, it.charged.0 + gateway_bytes.get(&id).unwrap_or(&0), id)
         });
-        let mut held: BinaryHeap<_> = held.filter(|(_, bytes, _)| *bytes > 0).collect();
-        let mut largest = Vec::new();
+        let mut holders: BinaryHeap<_> = holders.filter(|(_, bytes, _)| *bytes > 0).collect();
+        let mut to_close = Vec::new();
         while excess > 0
-            && let Some((_, bytes, id)) = held.pop()
+            && let Some((_, bytes, id)) = holders.pop()
         {
             excess = excess.saturating_sub(bytes);
-            largest.push(id);
+            to_close.push(id);
         }
-        self.refusals.out_of_memory += largest.len() as u64;
-        largest
+        self.refusals.out_of_memory += to_close.len() as u64;
+        to_close
     }
 }

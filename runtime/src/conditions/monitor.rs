@@ -54,11 +54,11 @@ impl Monitor {
 
     /// The refusals of the last minute. `total` counts the refusals since the member started.
     pub(crate) fn recent(&self, total: Refusals) -> Refusals {
-        let before = self.refusals[0];
+        let oldest = self.refusals[0];
         Refusals {
-            requests: total.requests - before.requests,
-            connections: total.connections - before.connections,
-            out_of_memory: total.out_of_memory - before.out_of_memory,
+            requests: total.requests - oldest.requests,
+            connections: total.connections - oldest.connections,
+            out_of_memory: total.out_of_memory - oldest.out_of_memory,
         }
     }
 

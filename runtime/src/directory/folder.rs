@@ -44,7 +44,7 @@ impl Folder {
         Ok(retry_on_intr(|| unlinkat(&*self.0, &name, AtFlags::empty()))?)
     }
 
-    /// The metadata of the file that has this name now.
+    /// The metadata of whichever file currently has this name.
     pub(crate) fn stat(&self, id: FileId) -> io::Result<Stat> {
         let name = id.to_string();
         Ok(retry_on_intr(|| statat(&*self.0, &name, AtFlags::empty()))?)

@@ -23,7 +23,7 @@ pub(super) const UNFINISHED: &str = "identity.new";
 pub(super) enum Step {
     /// Creates a directory with this mode, unless it exists. The umask applies.
     Make(PathBuf, u32),
-    /// Makes the names in a directory durable.
+    /// Makes a directory's entries durable.
     Sync(PathBuf),
     /// Writes a file, replacing an existing one, and makes its content durable.
     Write(PathBuf, Vec<u8>),
@@ -36,8 +36,8 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     // Strip a trailing `.`, because no directory can be created with that name.
     let path: PathBuf = path.components().collect();
     let mut steps = Vec::new();
-    let above = path.ancestors().skip(1).filter_map(|above| Some((above, above.parent()?))).collect::<Vec<_>>();
-    for (directory, parent) in above.into_iter().rev() {
+    let ancestors = path.ancestors().skip(1).filter_map(|it| Some((it, it.parent()?))).collect::<Vec<_>>();
+    for (directory, parent) in ancestors.into_iter().rev() {
         steps.extend([Step::Make(directory.to_owned(), 0o777), sync(parent)]);
     }
     steps.push(Step::Make(path.clone(), 0o700));
@@ -46,7 +46,7 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     steps
 }
 
-/// The steps that create missing subdirectories and make all names in the data directory durable.
+/// The steps that create missing subdirectories and make all entries of the data directory durable.
 pub(super) fn subdirectories(path: &Path) -> [Step; 3] {
     let make = |name| Step::Make(path.join(name), 0o700);
     [make(LOG), make(SNAPSHOTS), sync(path)]
@@ -64,8 +64,8 @@ pub(super) fn identity(path: &Path, content: Vec<u8>) -> [Step; 3] {
 }
 
 fn sync(directory: &Path) -> Step {
-    let is_here = directory.as_os_str().is_empty();
-    Step::Sync(if is_here { PathBuf::from(".") } else { directory.to_owned() })
+    let is_current = directory.as_os_str().is_empty();
+    Step::Sync(if is_current { PathBuf::from(".") } else { directory.to_owned() })
 }
 
 impl Step {

@@ -1,9 +1,9 @@
 //! The user to whom a data directory belongs.
 //!
-//! Files are created for their owner only, so a service cannot start with files that root has left in its directory.
+//! Files get owner-only permissions, so a service cannot start with files that root has left in its directory.
 //! Therefore root is not allowed to run a member in the directory of another user. Commands that write once, such as a
-//! restore, are allowed for root, and hand their files over to that user. The reason is that the user might be unable
-//! to run them, for example if it is a dynamic user of systemd.
+//! restore, are allowed for root, and hand their files over to that user. They are allowed because that user might
+//! be unable to run them, for example if it is a systemd dynamic user.
 
 use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, file_named, formatting, unusable};
 use rustix::{
@@ -22,7 +22,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A user and a group, by their numbers.
+/// A numeric user id and group id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Owner {
     pub user: u32,
@@ -36,11 +36,11 @@ impl Owner {
         if !geteuid().is_root() {
             return None;
         }
-        let (directory, metadata) = nearest(data)?;
+        let (directory, metadata) = nearest_accessible(data)?;
         // The top directory of a volume may belong to root, while the files in it belong to the service.
         let identity = fs::metadata(data.join(IDENTITY)).ok();
         let owner = identity.iter().chain([&metadata]).map(Self::of).find(|owner| owner.user != 0)?;
-        (!owner.gets_new_files(&directory)).then_some(owner)
+        (!owner.owns_new_files(&directory)).then_some(owner)
     }
 
     fn of(metadata: &Metadata) -> Self {
@@ -48,7 +48,7 @@ impl Owner {
     }
 
     /// Whether the file system gives root's new files to this user anyway, as NFS with `root_squash` does.
-    fn gets_new_files(self, directory: &Path) -> bool {
+    fn owns_new_files(self, directory: &Path) -> bool {
         let path = directory.join(format!(".ios-owner-{}", std::process::id()));
         let Ok(file) = File::create_new(&path) else { return false };
         fs::remove_file(&path).and_then(|()| file.metadata()).is_ok_and(|created| created.uid() == self.user)
@@ -75,9 +75,9 @@ impl Owner {
         let known = [LOCK, IDENTITY, GENESIS, JOINING, formatting::UNFINISHED, LOG, SNAPSHOTS];
         for name in names.iter().filter(|name| known.contains(&name.as_str())) {
             if [LOG, SNAPSHOTS].contains(&name.as_str()) {
-                let (below, files) = list(&top, Path::new(name), OFlags::NOFOLLOW)?;
+                let (subdirectory, files) = list(&top, Path::new(name), OFlags::NOFOLLOW)?;
                 let mut files = files.iter().filter(|file| file_named(name, file).is_some());
-                files.try_for_each(|file| change(&below, file))?;
+                files.try_for_each(|file| change(&subdirectory, file))?;
             }
             change(&top, name)?;
         }
@@ -98,28 +98,28 @@ impl fmt::Display for Owner {
     }
 }
 
-/// Opens a directory and reads its names.
-fn list(above: impl AsFd, path: &Path, flags: OFlags) -> Result<(OwnedFd, Vec<String>), Errno> {
-    let directory = openat(above, path, flags | OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+/// Opens a directory and lists the names of its entries.
+fn list(parent: impl AsFd, path: &Path, flags: OFlags) -> Result<(OwnedFd, Vec<String>), Errno> {
+    let directory = openat(parent, path, flags | OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let names = Dir::read_from(&directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let names = names.collect::<Result<_, Errno>>()?;
     Ok((directory, names))
 }
 
 /// Returns `path` with its metadata. If `path` cannot be looked up, returns its nearest accessible ancestor instead.
-fn nearest(path: &Path) -> Option<(PathBuf, Metadata)> {
+fn nearest_accessible(path: &Path) -> Option<(PathBuf, Metadata)> {
     let path = std::path::absolute(path).ok()?;
     path.ancestors().find_map(|path| Some((path.to_owned(), fs::metadata(path).ok()?)))
 }
 
 /// Describes the owner and the permissions that deny this process access to `path`.
 pub(super) fn explain_denial(path: &Path) -> Option<String> {
-    let (path, metadata) = nearest(path)?;
-    let (owner, own) = (Owner::of(&metadata), Owner { user: geteuid().as_raw(), group: getegid().as_raw() });
+    let (path, metadata) = nearest_accessible(path)?;
+    let (owner, process) = (Owner::of(&metadata), Owner { user: geteuid().as_raw(), group: getegid().as_raw() });
     let (path, mode) = (path.display(), metadata.mode() & 0o777);
-    Some(if owner.user == own.user {
+    Some(if owner.user == process.user {
         format!("{path} has the permissions {mode:03o}")
     } else {
-        format!("{path} belongs to {owner} with the permissions {mode:03o}, and this process runs as {own}")
+        format!("{path} belongs to {owner} with the permissions {mode:03o}, and this process runs as {process}")
     })
 }

@@ -62,12 +62,12 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
 fn opening_waits_for_the_lock_of_an_exiting_process() {
     let parent = tempfile::tempdir().unwrap();
     let held = make(parent.path()).unwrap();
-    let ends = thread::spawn(move || {
+    let exiting_holder = thread::spawn(move || {
         thread::sleep(LOCK_TIMEOUT / 15);
         drop(held);
     });
     make(parent.path()).unwrap();
-    ends.join().unwrap();
+    exiting_holder.join().unwrap();
 }
 
 #[test]
@@ -103,10 +103,10 @@ fn files_are_listed_in_order_and_read_up_to_their_end() {
     assert_eq!(directory.read(FileId::Segment(3), 0, 1), Err(DiskError::Io));
 }
 
-/// Simulates a power loss: removes the names below `root` that were created since their directory was last synced.
+/// Simulates a power loss: removes the entries below `root` that were created since their directory was last synced.
 ///
 /// The steps also create directories above `root`, which belong to the machine and stay. A directory is empty by the
-/// time it is removed, because names are removed in reverse order.
+/// time it is removed, because entries are removed in reverse order.
 fn lose_power(root: &Path, steps: &[Step]) {
     for (index, step) in steps.iter().enumerate().rev() {
         let (Step::Make(path, _) | Step::Write(path, _) | Step::Rename(_, path)) = step else { continue };
@@ -123,8 +123,8 @@ fn lose_power(root: &Path, steps: &[Step]) {
     }
 }
 
-/// Runs `ios init` and `ios serve --init` repeatedly.
-fn try_again(path: &Path, case: &str) {
+/// Does what `ios serve --init` does, then what `ios init` does, and checks that the directory opens after each.
+fn init_and_open(path: &Path, case: &str) {
     let init = || server::format(path, N0, &configuration()).unwrap_or_else(|error| panic!("{case}: {error}"));
     let open = || {
         let mut directory = Directory::open(path).unwrap_or_else(|error| panic!("{case}: {error}"));
@@ -145,15 +145,15 @@ fn formatting_continues_after_an_interruption_at_any_step() {
         let path = root.join("a/b/n0");
         [formatting::directories(&path), formatting::identity(&path, identity()).to_vec()].concat()
     };
-    for power in [false, true] {
+    for power_lost in [false, true] {
         for done in 0..=steps(Path::new("/")).len() {
             let root = tempfile::tempdir().unwrap();
             let steps = steps(root.path());
             steps[..done].iter().for_each(|step| step.perform().unwrap());
-            if power {
+            if power_lost {
                 lose_power(root.path(), &steps[..done]);
             }
-            try_again(&root.path().join("a/b/n0"), &format!("{done} steps, power lost: {power}"));
+            init_and_open(&root.path().join("a/b/n0"), &format!("{done} steps, power lost: {power_lost}"));
         }
     }
 }
@@ -165,9 +165,9 @@ fn a_directory_with_a_truncated_identity_can_be_formatted_again() {
             let root = tempfile::tempdir().unwrap();
             drop(make(root.path()).unwrap());
             fs::write(root.path().join(name), &identity()[..length]).unwrap();
-            try_again(root.path(), &format!("{length} bytes of {name}"));
+            init_and_open(root.path(), &format!("{length} bytes of {name}"));
             fs::write(root.path().join(name), vec![0; length]).unwrap();
-            try_again(root.path(), &format!("{length} zeros as {name}"));
+            init_and_open(root.path(), &format!("{length} zeros as {name}"));
         }
     }
     // Formatting does not overwrite a damaged identity, nor a truncated one after a node has run.
@@ -221,14 +221,14 @@ fn opening_to_read_changes_nothing_and_locks_out_writers() {
     fs::remove_file(root.path().join(LOCK)).unwrap();
     let names = || names_in(root.path()).unwrap();
     let before = (names(), fs::metadata(root.path()).unwrap().modified().unwrap());
-    let mut looked = Directory::open_to_read(root.path()).unwrap();
-    assert_eq!(looked.files().unwrap().len(), 1);
+    let mut reader = Directory::open_to_read(root.path()).unwrap();
+    assert_eq!(reader.files().unwrap().len(), 1);
     assert_eq!((names(), fs::metadata(root.path()).unwrap().modified().unwrap()), before);
 
     let member = Directory::open(root.path()).unwrap();
     assert!(refusal(Directory::open_to_read(root.path())).contains("in use by another process (pid"));
     drop(member);
-    let _two = [(); 2].map(|()| Directory::open_to_read(root.path()).unwrap());
+    let _two_readers = [(); 2].map(|()| Directory::open_to_read(root.path()).unwrap());
     assert!(refusal(Directory::open(root.path())).contains("in use by another process"));
 }
 
@@ -239,10 +239,10 @@ fn a_backup_is_restored_after_an_interruption_and_never_over_data() {
         let state = Machine::new(Store::default(), configuration().session_ttl());
         server::restore(root.path(), N0, &configuration(), state, RestoredLeases::Keep)
     };
-    let begun = make(root.path()).unwrap();
-    begun.begin_format().unwrap();
+    let interrupted = make(root.path()).unwrap();
+    interrupted.begin_format().unwrap();
     fs::write(root.path().join("snap/000000000007.snap"), b"half of it").unwrap();
-    drop(begun);
+    drop(interrupted);
     restore().unwrap();
 
     let mut directory = Directory::open(root.path()).unwrap();

@@ -51,7 +51,7 @@ impl DirectFile {
         writes.iter().all(|write| end(write) <= self.length)
     }
 
-    /// Drops the cached partial blocks, because the file is written through the page cache.
+    /// Drops the cached partial blocks, because the next write goes through the page cache.
     pub(super) fn evict(&mut self) {
         self.partial_blocks.clear();
     }
@@ -60,31 +60,31 @@ impl DirectFile {
     /// of the next block: the zeros that the file was created with, or the data that was read when the file was reused.
     pub(super) fn write_run(&mut self, cached: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let (begin, end) = (run[0].0, end(&run[run.len() - 1]));
-        let (first, last) = (begin - begin % BLOCK as u64, end - end % BLOCK as u64);
-        let head = if begin > first { self.block(cached, first)? } else { [0; BLOCK] };
-        let mut partial = if end > last { self.block(cached, last)? } else { [0; BLOCK] };
-        self.partial_blocks.retain(|(at, _)| !(first..=last).contains(at));
+        let (first_block, last_block) = (begin - begin % BLOCK as u64, end - end % BLOCK as u64);
+        let head = if begin > first_block { self.read_block(cached, first_block)? } else { [0; BLOCK] };
+        let mut partial = if end > last_block { self.read_block(cached, last_block)? } else { [0; BLOCK] };
+        self.partial_blocks.retain(|(at, _)| !(first_block..=last_block).contains(at));
 
         let image = self.buffer.bytes();
-        let (mut at, mut filled) = (first, (begin - first) as usize);
+        let (mut at, mut filled) = (first_block, (begin - first_block) as usize);
         image[..filled].copy_from_slice(&head[..filled]);
         for (_, bytes) in run {
             let mut rest = &bytes[..];
             while !rest.is_empty() {
-                let (now, later) = rest.split_at(rest.len().min(WRITE_MAX - filled));
-                image[filled..filled + now.len()].copy_from_slice(now);
-                (filled, rest) = (filled + now.len(), later);
+                let (fitting, overflow) = rest.split_at(rest.len().min(WRITE_MAX - filled));
+                image[filled..filled + fitting.len()].copy_from_slice(fitting);
+                (filled, rest) = (filled + fitting.len(), overflow);
                 if filled == WRITE_MAX {
                     self.file.write_all_at(image, at)?;
                     (at, filled) = (at + WRITE_MAX as u64, 0);
                 }
             }
         }
-        if end > last {
-            let (from, within) = ((last - at) as usize, (end - last) as usize);
-            image[filled..from + BLOCK].copy_from_slice(&partial[within..]);
+        if end > last_block {
+            let (from, used_in_block) = ((last_block - at) as usize, (end - last_block) as usize);
+            image[filled..from + BLOCK].copy_from_slice(&partial[used_in_block..]);
             partial.copy_from_slice(&image[from..from + BLOCK]);
-            self.partial_blocks.push((last, partial));
+            self.partial_blocks.push((last_block, partial));
             filled = from + BLOCK;
         }
         if self.partial_blocks.len() > PARTIAL_BLOCKS_MAX {
@@ -93,8 +93,8 @@ impl DirectFile {
         self.file.write_all_at(&image[..filled], at)
     }
 
-    /// The content of a block.
-    fn block(&self, cached: &File, at: u64) -> io::Result<[u8; BLOCK]> {
+    /// Reads a block from the kept partial blocks, or else through the page cache.
+    fn read_block(&self, cached: &File, at: u64) -> io::Result<[u8; BLOCK]> {
         if let Some((_, block)) = self.partial_blocks.iter().find(|(partial, _)| *partial == at) {
             return Ok(*block);
         }

@@ -21,8 +21,8 @@ use std::{
     sync::Arc,
 };
 
-/// The range of sizes for the pieces of zeros that fill a new file. The file is synced after each piece, so that the
-/// sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
+/// Minimum and maximum size of the pieces in which a new file is zeroed. The file is synced after each piece, so that
+/// the sync of another file waits for one piece at most. The size doubles as long as a piece takes less than
 /// [`PIECE_TIME_MAX`].
 const ZERO_PIECE_SIZES: RangeInclusive<usize> = 64 << 10..=1 << 20;
 const PIECE_TIME_MAX: Span = Span::millis(25);
@@ -31,8 +31,8 @@ const PIECE_TIME_MAX: Span = Span::millis(25);
 /// time the rest of the file is only allocated.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
 
-/// Zeros are written in pieces of this size. The page cache keeps the data of one call in one folio, and checks all
-/// blocks of a folio on every later write into it. With larger pieces, those checks took 2.5% of the time of a single
+/// Bytes of zeros per write call. The page cache keeps the data of one call in one folio, and checks all
+/// blocks of a folio on every later write into it. With larger writes, those checks took 2.5% of the time of a single
 /// put.
 const FOLIO: usize = 16 << 10;
 
@@ -91,7 +91,7 @@ impl Files {
         })
     }
 
-    /// Performs an operation once, for a command that reports the cause of a failure to its user.
+    /// Performs an operation once. For commands, which report the cause of a failure to the user.
     pub fn try_perform(&self, action: &DiskAction) -> io::Result<()> {
         match self.attempt(action) {
             Ok(DiskResult::Failed(error)) => Err(io::Error::other(error.to_string())),
@@ -208,24 +208,24 @@ impl Files {
     /// Makes `range` read as zeros. The range starts at the current position of `file`.
     fn write_zeros(&self, file: &mut File, mut range: Range<u64>, mut clock: impl FnMut() -> Time) -> io::Result<()> {
         let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(range.end as usize)];
-        let (begun, mut most) = (clock(), *ZERO_PIECE_SIZES.start());
+        let (start, mut piece_max) = (clock(), *ZERO_PIECE_SIZES.start());
         while !range.is_empty() {
-            let before = clock();
-            if before.since(begun) > ZEROING_TIMEOUT && allocate_zeros(file, &range)? {
+            let piece_start = clock();
+            if piece_start.since(start) > ZEROING_TIMEOUT && allocate_zeros(file, &range)? {
                 break;
             }
-            let piece = most.min((range.end - range.start) as usize);
+            let piece = piece_max.min((range.end - range.start) as usize);
             zeros[..piece].chunks(FOLIO).try_for_each(|folio| file.write_all(folio))?;
             range.start += piece as u64;
             self.persistence.sync_with_length(file)?;
-            if clock().since(before) < PIECE_TIME_MAX {
-                most = (2 * most).min(*ZERO_PIECE_SIZES.end());
+            if clock().since(piece_start) < PIECE_TIME_MAX {
+                piece_max = (2 * piece_max).min(*ZERO_PIECE_SIZES.end());
             }
         }
         Ok(())
     }
 
-    /// Reuses a file under another name, with another head. Its blocks are already allocated and its pages cached, so
+    /// Reuses a file under a new name, with a new head. Its blocks are already allocated and its pages cached, so
     /// this is much cheaper than creating a file, although the file is read once. If the operation fails, the file gets
     /// its old name back and the operation can be repeated.
     ///
@@ -234,7 +234,7 @@ impl Files {
     fn reuse(&self, id: FileId, old: FileId, head: &[u8]) -> io::Result<()> {
         self.evict(id);
         self.evict(old);
-        if let Err(error) = self.read_through(old) {
+        if let Err(error) = self.check_readable(old) {
             let size = self.folder.stat(old)?.st_size as u64;
             if is_shortage(&error) {
                 return Err(error);
@@ -244,13 +244,13 @@ impl Files {
             return self.create(id, size, head);
         }
         self.folder.rename(old, id)?;
-        let begin = || {
+        let write_head = || {
             let file = self.folder.file(id, OFlags::WRONLY | self.persistence.flags())?;
             file.write_all_at(head, 0)?;
             self.persistence.sync(&file)?;
             self.sync_directory(id)
         };
-        if let Err(error) = begin() {
+        if let Err(error) = write_head() {
             self.folder.rename(id, old)?;
             return Err(error);
         }
@@ -265,7 +265,7 @@ impl Files {
         if !is_linked(&self.folder, id, &file.file)? {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // A file with a failed write is not kept open.
+        // Only a successful write gets here, so a file whose write failed is not kept open.
         let files = &mut self.health.state().open;
         if files.len() == OPEN_MAX {
             files.remove(0);
@@ -303,7 +303,7 @@ impl Files {
 
     /// Reads a whole file, to check that it is readable. On Linux `io::copy` to `/dev/null` copies nothing to user
     /// space, which saves processor time for clients.
-    fn read_through(&self, id: FileId) -> io::Result<()> {
+    fn check_readable(&self, id: FileId) -> io::Result<()> {
         let mut null = File::options().write(true).open("/dev/null")?;
         io::copy(&mut self.folder.file(id, OFlags::RDONLY)?, &mut null).map(drop)
     }
@@ -345,8 +345,8 @@ impl Files {
 }
 
 impl OpenFile {
-    /// Writes pieces. Data beyond the file's length always goes through the page cache, because whole blocks would make
-    /// the file too long.
+    /// Writes pieces. Data beyond the file's length always goes through the page cache, because writing whole blocks
+    /// would make the file too long.
     fn write(&mut self, writes: &[(u64, Bytes)]) -> io::Result<()> {
         let mut runs = writes.chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next);
         match &mut self.direct {

@@ -43,7 +43,7 @@ pub(super) struct HealthState {
 }
 
 impl DiskHealth {
-    /// The state of a directory with these files.
+    /// Creates the state for a directory that holds these files.
     pub(super) fn new(names: BTreeSet<FileId>) -> Self {
         Self { state: Mutex::new(HealthState { names, ..HealthState::default() }), blocked: AtomicBool::new(false) }
     }
@@ -59,7 +59,7 @@ impl DiskHealth {
         state.names.iter().map(|id| (*id, inode(*id))).collect()
     }
 
-    /// Whether this file must still exist.
+    /// Whether this file is among those that must exist.
     pub(super) fn has(&self, id: FileId) -> bool {
         self.state().names.contains(&id)
     }

@@ -6,7 +6,7 @@
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
 //! operations stay in order.
 //!
-//! Some errors are transient, such as a read-only file system or a lack of open files. A worker retries such an
+//! Some errors are transient, such as a read-only file system or a lack of file descriptors. A worker retries such an
 //! operation until it succeeds. To the node this looks like a slow disk: it acknowledges nothing meanwhile, transfers
 //! leadership to a healthy member, and loses nothing. Another thread watches the data directory ([`watch`]).
 //!
@@ -119,9 +119,9 @@ impl Disk {
     /// Whether the data directory accepts writes, or why not.
     pub fn storage(&self, now: Time) -> Storage {
         let workers = [&self.journal, &self.other];
-        let hangs = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| has_stalled(now, since)));
+        let is_stalled = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| has_stalled(now, since)));
         match self.health.storage(now) {
-            Storage::Writable if hangs => Storage::Silent,
+            Storage::Writable if is_stalled => Storage::Silent,
             storage => storage,
         }
     }
@@ -129,8 +129,8 @@ impl Disk {
     /// Passes an operation to a worker.
     pub fn submit(&mut self, now: Time, op: OpId, action: DiskAction) {
         let file = action.file();
-        let busy = self.outstanding.iter().find(|(_, outstanding, _)| *outstanding == file);
-        let name = match (busy, &action) {
+        let earlier_op = self.outstanding.iter().find(|(_, outstanding, _)| *outstanding == file);
+        let name = match (earlier_op, &action) {
             (Some((_, _, worker)), _) => *worker,
             (None, action) if is_group_commit(action) => WorkerName::Journal,
             (None, _) => WorkerName::Other,
@@ -181,7 +181,7 @@ impl Disk {
     }
 }
 
-/// Whether clients wait for this operation.
+/// Whether this operation writes to a segment or to the identity. Clients wait for such writes.
 fn is_group_commit(action: &DiskAction) -> bool {
     matches!(action, DiskAction::Write { file: FileId::Identity | FileId::Segment(_), .. })
 }

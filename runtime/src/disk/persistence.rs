@@ -1,4 +1,4 @@
-//! The modes of making written data durable, and how each opens and syncs files.
+//! The persistence modes, and how each of them opens and syncs files.
 
 use rustix::fs::OFlags;
 use std::{fs::File, io};

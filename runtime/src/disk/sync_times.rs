@@ -10,8 +10,8 @@ pub(super) const BOUNDS_US: [u64; 14] =
 /// Group commits per sampling window. [`SyncTimes::p99`] covers the last one to two sampling windows.
 const WINDOW: u64 = 2048;
 
-/// How long slow group commits count for the percentile, if no other slow group commit follows.
-const SLOW_FOR: Span = Span::secs(300);
+/// Slow group commits stop affecting the percentile this long after the last one.
+const SLOW_EXPIRY: Span = Span::secs(300);
 
 /// Group commits, counted by duration.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,7 +45,7 @@ impl SyncTimes {
     pub fn expire(&mut self, now: Time) {
         if std::mem::take(&mut self.was_slow) {
             self.slow_at = now;
-        } else if now.since(self.slow_at) >= SLOW_FOR && self.p99() > SLOW_SYNC {
+        } else if now.since(self.slow_at) >= SLOW_EXPIRY && self.p99() > SLOW_SYNC {
             (self.windows, self.longest_us) = ([self.counts; 2], [0; 2]);
         }
     }
@@ -57,15 +57,15 @@ impl SyncTimes {
         let count: u64 = (0..self.counts.len()).map(recent).sum();
         let longest_us = self.longest_us[0].max(self.longest_us[1]);
         let outliers = (count / 100).max(u64::from(count > 2));
-        let mut beyond = count;
+        let mut slower = count;
         let bound = BOUNDS_US.iter().enumerate().find(|(bucket, _)| {
-            beyond -= recent(*bucket);
-            beyond <= outliers
+            slower -= recent(*bucket);
+            slower <= outliers
         });
         Span::micros(bound.map_or(longest_us, |(_, bound)| longest_us.min(*bound)))
     }
 
-    /// Number of all group commits.
+    /// Total number of group commits.
     fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
@@ -98,9 +98,9 @@ mod tests {
         assert_eq!(times.p99(), Span::micros(30));
         (0..98).for_each(|_| times.record(Span::micros(70)));
         times.record(Span::secs(3));
-        assert_eq!(times.p99(), Span::micros(100), "one of a hundred group commits may be slower");
+        assert_eq!(times.p99(), Span::micros(100), "1% of group commits may be slower");
         times.record(Span::secs(2));
-        assert_eq!(times.p99(), Span::secs(3), "two may not be slower; above all buckets, the longest duration counts");
+        assert_eq!(times.p99(), Span::secs(3), "two outliers exceed 1%; past the last bucket, the maximum is used");
         (0..2 * WINDOW).for_each(|_| times.record(Span::micros(400)));
         assert_eq!(times.p99(), Span::micros(400));
     }

@@ -6,15 +6,15 @@
 //! - the directory is neither at the path by which it was opened, nor at the path that the system now reports for it.
 //!
 //! Each rule compares the file behind a name with the file behind the open handle, both as they are *now*, by device
-//! and inode. Earlier inode numbers are not reliable: they change where a file system copies a file before its first
+//! and inode. Cached inode numbers are not reliable: they change where a file system copies a file before its first
 //! write (overlayfs). The second rule applies only if neither path leads to the directory. If the directory or one
 //! above it is renamed, the system reports the new path (`/proc/self/fd`), and a bind mount shows the same inode. If
 //! the file system is unmounted lazily, or another is mounted over it, the reported path leads elsewhere. Errors
 //! unrelated to names (no permission, no `/proc`, no memory) are ignored.
 //!
 //! An idle member writes nothing, and would not notice that its disk hangs. So each check also sets the modification
-//! time of the directory, which waits while the file system is frozen, and every fifth check syncs the directory, which
-//! waits for the device.
+//! time of the directory, which blocks while the file system is frozen. Every fifth check also syncs the directory,
+//! which waits for the device.
 //!
 //! The thread checks once a second. It can hang if the file system hangs, so no other thread waits for it, not even at
 //! shutdown.
@@ -57,9 +57,9 @@ struct Watcher {
 }
 
 impl Watch {
-    /// Starts the thread. It wakes the event loop whenever writes became blocked or unblocked.
+    /// Starts the thread. It wakes the event loop whenever writes become blocked or unblocked.
     pub(super) fn start(directory: &Directory, health: Arc<DiskHealth>, waker: Arc<Waker>) -> io::Result<Self> {
-        let (ends, end) = channel();
+        let (stop_sender, stop_receiver) = channel();
         let path = std::path::absolute(directory.path())?;
         let mut watcher =
             Watcher { path, folder: directory.folder().clone(), health, clock: Clock::default(), checks: 0 };
@@ -68,10 +68,10 @@ impl Watch {
                 if watcher.check() && waker.wake().is_err() {
                     tracing::debug!("the loop has ended");
                 }
-                end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             } {}
         })?;
-        Ok(Self { _stop: ends })
+        Ok(Self { _stop: stop_sender })
     }
 }
 
@@ -83,7 +83,7 @@ impl Watcher {
         let gone =
             missing_file(&self.folder, &self.health).or_else(|| find_replacement(&self.path, self.folder.handle()));
         let is_read_only =
-            || fstatvfs(self.folder.handle()).is_ok_and(|system| system.f_flag.contains(StatVfsMountFlags::RDONLY));
+            || fstatvfs(self.folder.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
         let blocked = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
         self.health.record_check(self.clock.now(), blocked)
     }
@@ -101,14 +101,14 @@ impl Watcher {
 /// Describes the first file that was deleted or replaced, if any.
 fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
     health.files().into_iter().find_map(|(id, inode)| {
-        let what = match folder.stat(id) {
+        let problem = match folder.stat(id) {
             Ok(stat) => {
                 inode.filter(|inode| *inode != inode_of(&stat)).map(|_| format!("{id} was replaced by another file"))
             }
             Err(error) => is_not_found(&error).then(|| format!("{id} was deleted")),
         };
         // The journal may have removed the file itself in the meantime.
-        what.filter(|_| health.has(id))
+        problem.filter(|_| health.has(id))
     })
 }
 
@@ -125,7 +125,7 @@ fn find_replacement(path: &Path, handle: &File) -> Option<String> {
 /// Whether a path leads to this directory. True if an error prevents the check.
 fn leads_to(path: &Path, handle: &File) -> bool {
     match (fs::metadata(path), fstat(handle)) {
-        (Ok(found), Ok(own)) => (found.dev(), found.ino()) == inode_of(&own),
+        (Ok(found), Ok(opened)) => (found.dev(), found.ino()) == inode_of(&opened),
         (Err(error), _) => !is_not_found(&error),
         (_, Err(error)) => !is_not_found(&error.into()),
     }

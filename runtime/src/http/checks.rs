@@ -6,7 +6,7 @@ use iosdb_core::message::{AlarmKind, Report, Role, Status};
 /// One condition of readiness.
 pub(super) struct Check {
     pub(super) name: &'static str,
-    /// The problem, or `None` if the condition holds.
+    /// Why the check failed, or `None` if it passed.
     pub(super) failed: Option<String>,
 }
 
@@ -18,9 +18,9 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let is_running = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
-    let check = |name, holds: bool, why: String| Check { name, failed: (!holds).then_some(why) };
+    let check = |name, passes: bool, why: String| Check { name, failed: (!passes).then_some(why) };
     let no_link = leader.map_or("there is no leader to hear from".to_owned(), |leader| format!("no link to {leader}"));
-    let disk = [
+    let disk_conditions = [
         conditions::DATA_DIRECTORY_GONE,
         conditions::DISK_FULL,
         conditions::DISK_READ_ONLY,
@@ -33,7 +33,7 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
         check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
         check("leader-heard", reaches_leader && leader.is_some(), no_link),
         none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
-        none_of(report, "writable", &disk),
+        none_of(report, "writable", &disk_conditions),
         none_of(report, "committing", &[conditions::COMMITS_STALLED]),
     ]
 }
@@ -54,6 +54,7 @@ pub(super) fn health(report: &Report) -> [Check; 4] {
     ]
 }
 
+/// A check that passes if the member has none of these conditions.
 fn none_of(report: &Report, name: &'static str, conditions: &[Condition]) -> Check {
     Check { name, failed: conditions.iter().find_map(|condition| condition.describe(report)) }
 }

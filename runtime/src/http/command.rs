@@ -5,7 +5,7 @@
 //! | done | 200, with the reply, and its revision in the header `Ios-Revision`; see also [`keys`] |
 //! | definitely not done, because the request is not valid or too large | 400, 413 |
 //! | definitely not done, for another reason | 503 |
-//! | unknown: it may have been executed or may still be, at most once | 504 |
+//! | unknown: it may have been executed, or may be executed later, but at most once | 504 |
 
 use super::{keys, response::Response};
 use bytes::Bytes;
@@ -115,7 +115,7 @@ mod tests {
 
     fn read(method: &str, path: &str, body: &str) -> Result<(Access, Bytes), u16> {
         let request = request(method, path, "").map(|_| body.to_owned().into());
-        super::read(&request).map(|command| (command.access, command.payload)).map_err(|no| no.status)
+        super::read(&request).map(|command| (command.access, command.payload)).map_err(|response| response.status)
     }
 
     fn path(method: &str, path: &str) -> Result<(Access, Bytes), u16> {

@@ -2,9 +2,9 @@
 //!
 //! | request | what it does | status |
 //! | --- | --- | --- |
-//! | `GET`, `HEAD` | reads the value | 200, with `Ios-Revision`, that of its last write; 404 if there is none |
+//! | `GET`, `HEAD` | reads the value | 200, with the revision of its last write in `Ios-Revision`; 404 if absent |
 //! | `PUT` | writes the value | 200 |
-//! | `PUT` with `If-None-Match: *` | writes the value if there is none | 200; 412 if there is one |
+//! | `PUT` with `If-None-Match: *` | creates the key if it is absent | 200; 412 if it exists |
 //! | `DELETE` | removes the key if it exists | 200 |
 //!
 //! The name is the rest of the path, slashes included, and percent-decoded, so it may contain any bytes. The store
@@ -21,7 +21,7 @@ use iosdb_core::{Revision, service::Access};
 use iosdb_gateway::percent_decoded;
 use iosdb_store::{Brief, Operation, OperationReply, Reply, Transaction, encode};
 
-/// The path before a key's name.
+/// The path prefix that precedes a key's name.
 pub(super) const PREFIX: &str = "/keys/";
 /// The methods allowed for a key.
 pub(super) const METHODS: &str = "GET, HEAD, PUT, DELETE, OPTIONS";
@@ -48,18 +48,20 @@ pub(super) fn read(request: &Request<Bytes>) -> Result<Command, Response> {
     };
     let access = if operation.writes() { Access::Write } else { Access::Read };
     if access == Access::Write {
-        check_conditions(request)?;
+        check_preconditions(request)?;
     }
     let payload = encode(&[operation]).expect("one operation is a request");
     Ok(Command { access, payload, form })
 }
 
 /// Refuses partial writes (`Content-Range`) and all preconditions, except `If-None-Match: *` with PUT.
-fn check_conditions(request: &Request<Bytes>) -> Result<(), Response> {
+fn check_preconditions(request: &Request<Bytes>) -> Result<(), Response> {
     let headers = request.headers();
-    let creates = |value: &HeaderValue| request.method() == Method::PUT && value == "*";
-    let others = ["if-match", "if-modified-since", "if-unmodified-since", "content-range"];
-    if others.iter().any(|name| headers.contains_key(*name)) || !headers.get_all("if-none-match").iter().all(creates) {
+    let is_create = |value: &HeaderValue| request.method() == Method::PUT && value == "*";
+    let unsupported = ["if-match", "if-modified-since", "if-unmodified-since", "content-range"];
+    if unsupported.iter().any(|name| headers.contains_key(*name))
+        || !headers.get_all("if-none-match").iter().all(is_create)
+    {
         let why = "not done: the only condition is If-None-Match: * with PUT, which writes a key that is not there";
         return Err(Response::text(501, why));
     }
@@ -68,7 +70,7 @@ fn check_conditions(request: &Request<Bytes>) -> Result<(), Response> {
 
 /// The response to a read.
 pub(super) fn value(reply: &Bytes) -> Response {
-    match first(reply) {
+    match first_outcome(reply) {
         Some(OperationReply::Found(found)) => match found.first() {
             Some(pair) => Response::bytes(reply.slice_ref(pair.value)).with("Ios-Revision", pair.metadata.modified),
             None => Response::text(404, "key not found"),
@@ -79,7 +81,7 @@ pub(super) fn value(reply: &Bytes) -> Response {
 
 /// The response to a write that was executed at `revision`, or whose precondition failed.
 pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
-    let is_written = match (Reply::decode(reply), first(reply)) {
+    let is_written = match (Reply::decode(reply), first_outcome(reply)) {
         (Ok(Reply::Brief(Brief::Done { held })), _) | (_, Some(OperationReply::Branch { held, .. })) => held,
         (_, Some(OperationReply::Written { .. } | OperationReply::Deleted(_))) => true,
         _ => return unexpected(),
@@ -90,15 +92,15 @@ pub(super) fn written(revision: Revision, reply: &[u8]) -> Response {
     }
 }
 
-fn first(reply: &[u8]) -> Option<OperationReply<'_>> {
+fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
     match Reply::decode(reply) {
         Ok(Reply::Outcomes(outcomes)) => outcomes.into_iter().next(),
         _ => None,
     }
 }
 
-/// The response to an unexpected reply. This never happens with the requests made here: every stored value fits into an
-/// answer.
+/// The response to an unexpected reply. This never happens with the requests made here: every stored value fits into a
+/// reply.
 fn unexpected() -> Response {
     Response::text(500, "the store's answer does not fit the request")
 }

@@ -1,4 +1,4 @@
-//! The HTTP routes besides those of etcd: health checks and metrics, keys and values, and text commands.
+//! The HTTP routes outside etcd's API: health checks and metrics, keys and values, and text commands.
 //!
 //! There is no compression and no authentication. Every program that can reach an address is allowed to use it;
 //! [`iosdb_gateway::browsers`] restricts the requests that web pages make.

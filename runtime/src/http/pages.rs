@@ -28,7 +28,7 @@ pub(super) enum Route {
     Execute(Command),
 }
 
-const PATHS: &str = "there are /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
+const PATHS_HELP: &str = "there are /metrics, /livez, /readyz, /readyz?verbose, /health, /version, \
                          /keys/NAME to GET, PUT and DELETE, /request/COMMAND/WORD/... such as /request/update/A/3, \
                          and POST /request with a line as its body";
 
@@ -69,7 +69,7 @@ pub(super) fn route(request: &Request<Bytes>, scope: Scope, names: &Names, etcd_
         "/metrics" | "/readyz" | "/health" => return Route::Render,
         "/livez" => probes::livez(request.uri()),
         "/version" => version(etcd_version),
-        _ => Response::text(404, format!("nothing is here; {PATHS}")),
+        _ => Response::text(404, format!("nothing is here; {PATHS_HELP}")),
     })
 }
 
@@ -107,8 +107,8 @@ fn version(version: Version) -> Response {
 
 /// The response to `/health`, in etcd's format, where `health` is a string, not a boolean.
 fn health(uri: &Uri, report: &Report) -> Response {
-    let further = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
-    let failed = probes::included(uri, report).into_iter().chain(further).find_map(|check| check.failed);
+    let extra = checks::health(report).into_iter().filter(|check| !probes::is_excluded(uri, check.name));
+    let failed = probes::included(uri, report).into_iter().chain(extra).find_map(|check| check.failed);
     let (status, health) = if failed.is_none() { (200, "true") } else { (503, "false") };
     let body = serde_json::json!({"health": health, "reason": failed.unwrap_or_default()}).to_string();
     Response::text(status, body).typed("application/json")

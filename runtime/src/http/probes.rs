@@ -1,6 +1,6 @@
-//! `/readyz` and `/livez` in etcd's form: all checks, or one by `/readyz/NAME`, with `?verbose` and `?exclude=NAME`.
+//! `/readyz` and `/livez` in etcd's format, with `?verbose` and `?exclude=NAME`. `/readyz/NAME` runs a single check.
 //!
-//! Each check of etcd stands for a group of the checks in [`checks::readiness`], so that probes written for etcd work
+//! Each etcd check maps to a group of the checks in [`checks::readiness`], so that probes written for etcd work
 //! unchanged.
 
 use super::{
@@ -27,7 +27,7 @@ fn group(check: &Check, report: &Report) -> Option<&'static str> {
 }
 
 /// The values of a parameter in the query. A parameter without `=` has the empty value.
-fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn query_values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.filter(move |(key, _)| *key == name).map(|(_, value)| value)
 }
@@ -35,37 +35,37 @@ fn values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
 /// Whether the query excludes a check. As in etcd, `/health` accepts alarm names in capitals, and `serializable=true`
 /// excludes the checks that need a quorum.
 pub(super) fn is_excluded(uri: &Uri, name: &str) -> bool {
-    let is_local = uri.path() == "/health" && values(uri, "serializable").any(|value| value == "true");
-    values(uri, "exclude").any(|value| value.eq_ignore_ascii_case(name))
+    let is_local = uri.path() == "/health" && query_values(uri, "serializable").any(|value| value == "true");
+    query_values(uri, "exclude").any(|value| value.eq_ignore_ascii_case(name))
         || (is_local && [LINEARIZABLE_READ, NON_LEARNER].contains(&name))
 }
 
-/// The readiness checks that the query does not exclude, by name or by group.
+/// The readiness checks, minus those that the query excludes by name or by group.
 pub(super) fn included(uri: &Uri, report: &Report) -> Vec<Check> {
     let is_included =
         |check: &Check| !group(check, report).into_iter().chain([check.name]).any(|name| is_excluded(uri, name));
     checks::readiness(report).into_iter().filter(is_included).collect()
 }
 
-/// Whether a path is `page` or one below it.
+/// Whether `path` is `page` or a subpath of it.
 pub(super) fn is_below(path: &str, page: &str) -> bool {
     path.strip_prefix(page).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 pub(super) fn readyz(uri: &Uri, report: &Report) -> Response {
-    let etcd_checks = |own: &[Check]| {
+    let etcd_checks = |ios_checks: &[Check]| {
         [DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER].map(|name| {
-            let mut members = own.iter().filter(|check| group(check, report) == Some(name));
-            Check { name, failed: members.find_map(|check| check.failed.clone()) }
+            let mut in_group = ios_checks.iter().filter(|check| group(check, report) == Some(name));
+            Check { name, failed: in_group.find_map(|check| check.failed.clone()) }
         })
     };
     if let Some(name) = uri.path().strip_prefix("/readyz/") {
-        let own = checks::readiness(report);
-        return single_check(uri, name, etcd_checks(&own).into_iter().chain(own).collect());
+        let ios_checks = checks::readiness(report);
+        return single_check(uri, name, etcd_checks(&ios_checks).into_iter().chain(ios_checks).collect());
     }
-    let own = included(uri, report);
-    let groups = etcd_checks(&own).into_iter().filter(|check| !is_excluded(uri, check.name));
-    respond(uri, &groups.collect::<Vec<_>>(), &own)
+    let ios_checks = included(uri, report);
+    let groups = etcd_checks(&ios_checks).into_iter().filter(|check| !is_excluded(uri, check.name));
+    respond(uri, &groups.collect::<Vec<_>>(), &ios_checks)
 }
 
 pub(super) fn livez(uri: &Uri) -> Response {
@@ -93,7 +93,7 @@ fn respond(uri: &Uri, groups: &[Check], checks: &[Check]) -> Response {
         true => (200, "ok".to_owned()),
         false => (503, format!("not ready: {}", failed.join(", "))),
     };
-    if values(uri, "verbose").next().is_none() {
+    if query_values(uri, "verbose").next().is_none() {
         return Response::text(status, verdict);
     }
     let lines = groups.iter().chain(checks).map(|check| match &check.failed {

@@ -39,7 +39,7 @@ impl Response {
         self
     }
 
-    /// The response for the connection. `nosniff` keeps browsers from treating a stored value as a page or script.
+    /// Converts to an HTTP response. `nosniff` keeps browsers from treating a stored value as a page or script.
     pub(super) fn into_http(self) -> http::Response<Bytes> {
         let mut response = http::Response::builder()
             .status(self.status)

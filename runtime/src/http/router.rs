@@ -21,7 +21,7 @@ pub(crate) struct Router {
     /// At a follower, reads become participant reads, which cost the leader less.
     participant_read: bool,
     version: Version,
-    /// The form of the response to each command that has no outcome yet.
+    /// The reply format of each command that has no outcome yet.
     commands: BTreeMap<HttpRequestId, ReplyFormat>,
     /// Requests that wait for [`Router::render_pages`].
     pages: Vec<(HttpRequestId, Uri)>,
@@ -51,9 +51,9 @@ impl Router {
         }
     }
 
-    /// Handles the gateway's new requests, and the outcomes of commands. `follows` says whether another member is the
-    /// leader.
-    pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, follows: bool) {
+    /// Handles the gateway's new requests, and the outcomes of commands. `is_follower` says whether another member is
+    /// the leader.
+    pub(crate) fn route(&mut self, now: Time, gateway: &mut Gateway, is_follower: bool) {
         for (id, outcome) in gateway.take_outcomes() {
             if let Some(form) = self.commands.remove(&id) {
                 gateway.respond_to(id, command::answer(&outcome, &form).into_http());
@@ -65,7 +65,9 @@ impl Router {
                 Route::Render => self.pages.push((id, request.uri().clone())),
                 Route::Execute(command) => {
                     let execution_mode = match command.access {
-                        Access::Read if follows && self.participant_read => ExecutionMode::Read(ReadMode::Participant),
+                        Access::Read if is_follower && self.participant_read => {
+                            ExecutionMode::Read(ReadMode::Participant)
+                        }
                         access => access.into(),
                     };
                     self.commands.insert(id, command.form);
@@ -90,7 +92,7 @@ impl Router {
     /// Answers the requests for health and metrics. `reload_failures` is the number of failed certificate reloads.
     pub(crate) fn render_pages(&mut self, gateway: &mut Gateway, diagnostics: &Diagnostics, reload_failures: u64) {
         if self.pages.iter().any(|(_, uri)| uri.path() == "/metrics") {
-            // The gateway and the certificates keep their own counts, which are copied here.
+            // The gateway and the certificates keep their own counters, which are copied here.
             self.connections.set(gateway.connections() as u64);
             self.watches.set(gateway.watches() as u64);
             for (code, count) in gateway.responses() {

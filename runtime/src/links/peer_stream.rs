@@ -10,7 +10,7 @@ use iosdb_core::{
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
 
-/// Maximum bytes that wait for the socket. Bulk data takes at most one send window of these bytes.
+/// Maximum number of bytes queued for the socket. Bulk data accounts for at most one send window of them.
 const UNSENT_MAX: usize = 16 << 20;
 
 /// An event for the node.
@@ -42,8 +42,8 @@ impl PeerStream {
     }
 
     /// Sends an arbitrary peer message to a client before its connection is closed. From the kind of the frame, the
-    /// client can tell that it used the wrong port. Otherwise this would look like a proxy in front of a member that is
-    /// down.
+    /// client can tell that it used the wrong port. A silent close would look like a proxy in front of a member
+    /// that is down.
     pub(super) fn reject_client(&mut self) {
         let message = PeerMessage::PreVote { view: View::ZERO };
         if let Ok(chunks) = Encoder::default().encode(&message) {
@@ -57,25 +57,25 @@ impl PeerStream {
     pub(super) fn push_bulk(&mut self, now: Time, chunks: &Arc<[Bytes]>) -> bool {
         let length = chunks.iter().map(Bytes::len).sum();
         let has_room = self.pipe.queued() < UNSENT_MAX && self.outbox.push(chunks.clone(), length);
-        self.release(now);
+        self.release_bulk(now);
         has_room
     }
 
     /// Queues as much bulk data for the socket as the send window permits.
-    fn release(&mut self, now: Time) {
+    fn release_bulk(&mut self, now: Time) {
         while let Some(piece) = self.outbox.next(now) {
             self.pipe.push(Encoded::Piece(&piece.head()));
-            let (mut skipped, mut left) = (piece.range.start, piece.range.len());
+            let (mut to_skip, mut remaining) = (piece.range.start, piece.range.len());
             for chunk in piece.frame.as_deref().unwrap_or_default() {
-                let start = skipped.min(chunk.len());
-                let length = left.min(chunk.len() - start);
+                let start = to_skip.min(chunk.len());
+                let length = remaining.min(chunk.len() - start);
                 self.pipe.push_chunks(&[chunk.slice(start..start + length)]);
-                (skipped, left) = (skipped - start, left - length);
+                (to_skip, remaining) = (to_skip - start, remaining - length);
             }
         }
     }
 
-    /// Reads no more bytes than one connection may read per loop iteration, and appends the resulting events to
+    /// Reads up to the byte limit per connection and loop iteration, and appends the resulting events to
     /// `arrivals`. A peer that is not `identified` must begin with a message, so that an unknown sender cannot fill the
     /// send queue with acknowledgements.
     pub(super) fn read(
@@ -86,7 +86,7 @@ impl PeerStream {
         arrivals: &mut Vec<LinkEvent>,
     ) -> Result<(), StreamError> {
         let Self { pipe, reader, outbox } = self;
-        let (mut echoes, mut is_reported) = (0, false);
+        let (mut acks_owed, mut transfer_reported) = (0, false);
         let read = pipe.read_share(None, &mut { usize::MAX }, &mut buffer.scratch, |mut bytes| {
             while let Some(received) = reader.read(&mut bytes, &mut buffer.payloads)? {
                 let is_transferring = match received {
@@ -97,7 +97,7 @@ impl PeerStream {
                     }
                     _ if !identified => return Err(StreamError::Frame(FrameError::Piece)),
                     Received::Piece { wants_ack, has_backlog } => {
-                        echoes += usize::from(wants_ack);
+                        acks_owed += usize::from(wants_ack);
                         if has_backlog {
                             outbox.peer_has_backlog(now);
                         }
@@ -105,7 +105,7 @@ impl PeerStream {
                     }
                     Received::Ack => outbox.acked(now),
                 };
-                if is_transferring && !std::mem::replace(&mut is_reported, true) {
+                if is_transferring && !std::mem::replace(&mut transfer_reported, true) {
                     arrivals.push(LinkEvent::Transferring);
                 }
             }
@@ -114,8 +114,8 @@ impl PeerStream {
         // A correct peer waits for the acknowledgements of its pieces, so only a peer that reads nothing can exceed
         // this limit.
         if self.pipe.queued() < 4 * UNSENT_MAX {
-            (0..echoes).for_each(|_| self.pipe.push(Encoded::Piece(&PIECE_ACK)));
-            self.release(now);
+            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Piece(&PIECE_ACK)));
+            self.release_bulk(now);
         }
         read
     }

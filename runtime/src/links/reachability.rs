@@ -50,7 +50,7 @@ impl Reachability {
         self.peers.retain(|peer, _| members.contains(*peer));
     }
 
-    /// Adds a member that was not reached yet, or updates its address. `address` is set if this member connects first.
+    /// Adds a member as not yet reached, or updates its address. `address` is set if this member connects first.
     pub(super) fn add(&mut self, now: Time, peer: NodeId, address: Option<String>) {
         if let Some(known) = self.peers.get_mut(&peer) {
             known.address = address;
@@ -119,42 +119,42 @@ mod tests {
     const START: Time = Time(1_000_000_000_000);
 
     /// Seconds at which lines were logged, if [`Reachability::warn`] is called every second.
-    fn logged(reachability: &mut Reachability, seconds: std::ops::Range<u64>) -> Vec<u64> {
+    fn logged_at(reachability: &mut Reachability, seconds: std::ops::Range<u64>) -> Vec<u64> {
         let is_logged = |at: &u64| !reachability.warn(START + Span::secs(*at)).is_empty();
         seconds.filter(is_logged).collect()
     }
 
-    fn one() -> Reachability {
-        let mut one = Reachability::default();
-        one.add(START, PEER, Some("alpha:8090".to_owned()));
-        one
+    fn with_one_peer() -> Reachability {
+        let mut tracker = Reachability::default();
+        tracker.add(START, PEER, Some("alpha:8090".to_owned()));
+        tracker
     }
 
     #[test]
     fn long_outage_is_logged_with_backoff() {
-        let mut one = one();
-        assert_eq!(one.deadline(), Some(START + GRACE));
+        let mut tracker = with_one_peer();
+        assert_eq!(tracker.deadline(), Some(START + GRACE));
         assert_eq!(
-            logged(&mut one, 0..20_000),
+            logged_at(&mut tracker, 0..20_000),
             [10, 20, 40, 80, 160, 320, 640, 1280, 2560, 5120, 8720, 12_320, 15_920, 19_520]
         );
-        one.reached(START + Span::secs(20_000), PEER);
-        assert_eq!((one.deadline(), logged(&mut one, 20_000..30_000)), (None, vec![]));
+        tracker.reached(START + Span::secs(20_000), PEER);
+        assert_eq!((tracker.deadline(), logged_at(&mut tracker, 20_000..30_000)), (None, vec![]));
     }
 
     #[test]
     fn restarts_are_not_logged_and_an_unstable_link_is_rate_limited() {
-        let mut one = one();
+        let mut tracker = with_one_peer();
         for round in 0..100 {
-            assert!(logged(&mut one, round * 10..round * 10 + 9).is_empty());
-            one.reached(START + Span::secs(round * 10 + 9), PEER);
-            one.failed(START + Span::secs(round * 10 + 10), PEER, "closed by the other end");
+            assert!(logged_at(&mut tracker, round * 10..round * 10 + 9).is_empty());
+            tracker.reached(START + Span::secs(round * 10 + 9), PEER);
+            tracker.failed(START + Span::secs(round * 10 + 10), PEER, "closed by the other end");
         }
         let mut lines = 0;
         for round in 100..1000 {
-            lines += logged(&mut one, round * 12..round * 12 + 11).len();
-            one.reached(START + Span::secs(round * 12 + 11), PEER);
-            one.failed(START + Span::secs(round * 12 + 12), PEER, "closed by the other end");
+            lines += logged_at(&mut tracker, round * 12..round * 12 + 11).len();
+            tracker.reached(START + Span::secs(round * 12 + 11), PEER);
+            tracker.failed(START + Span::secs(round * 12 + 12), PEER, "closed by the other end");
         }
         assert!((5..20).contains(&lines), "{lines}");
     }

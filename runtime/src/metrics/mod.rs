@@ -8,7 +8,7 @@
 //! Counters and gauges are atomics. Values that the node reports need no handle: they are rows of the table in
 //! [`status`].
 //!
-//! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and for a counter with
+//! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and counters end with
 //! `_total`. Alerts and dashboards rely on them, so a metric that changes its meaning gets a new name. The help text is
 //! also the entry in `docs/operations.md`: `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates
 //! those entries.
@@ -101,7 +101,7 @@ impl Registry {
     }
 }
 
-/// A duration in the unit of Prometheus.
+/// A duration in seconds, the unit that Prometheus expects.
 pub(crate) fn seconds(span: Span) -> f64 {
     span.0 as f64 / 1e9
 }

@@ -81,7 +81,7 @@ fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
 }
 
 impl Diagnostics {
-    /// The rows of [`TABLE`], and the metrics that have labels or values other than natural numbers.
+    /// The rows of [`TABLE`], plus the metrics that have labels or whose values are not unsigned integers.
     pub(super) fn metrics(&self) -> Registry {
         let (page, report) = (Registry::default(), &self.report);
         let Report { status, host, .. } = report;
@@ -119,7 +119,7 @@ impl Diagnostics {
     }
 }
 
-/// A histogram that the node has filled.
+/// A latency histogram recorded by the node.
 #[derive(Debug)]
 struct Latency(Histogram);
 

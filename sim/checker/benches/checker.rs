@@ -1,9 +1,9 @@
 //! Benchmark of the checker: `cargo bench --workspace --bench checker [-- DIR] [--against TSV]`.
 //!
-//! It takes the histories of a directory, or generates a few. For each, it prints two median times. The first is the
+//! It reads the histories in a directory, or generates a few. For each, it prints two median times. The first is the
 //! time to search for an order of the operations. The second also includes the proof: the order is replayed, or a small
 //! contradiction is confirmed. Two more measurements follow: the replay of a million operations in the order of their
-//! execution, and 5,000 operations by 40 clients, one in a hundred with an unknown outcome.
+//! execution, and 5,000 operations by 40 clients, 1% of them with an unknown outcome.
 //!
 //! `--against` names a TSV file with the results of another checker. Its columns are the file name without extension,
 //! the number of operations, and one or more times in microseconds. The smallest time is used.
@@ -37,9 +37,9 @@ fn main() {
     let args: Vec<String> = std::env::args().skip(1).filter(|arg| arg != "--bench").collect();
     let against = args.iter().position(|arg| arg == "--against").and_then(|at| args.get(at + 1));
     let folder = args.first().filter(|arg| !arg.starts_with('-'));
-    let others = against.map_or(BTreeMap::new(), |file| read_times(Path::new(file)));
-    let histories = folder.map_or_else(generated, |folder| read_folder(Path::new(folder)));
-    report(&histories, &others);
+    let other_times = against.map_or(BTreeMap::new(), |file| read_times(Path::new(file)));
+    let histories = folder.map_or_else(generate_histories, |folder| read_folder(Path::new(folder)));
+    report(&histories, &other_times);
     witness_replay();
     many_clients();
 }
@@ -57,12 +57,12 @@ fn median(rounds: usize, mut run: impl FnMut()) -> f64 {
     micros[rounds / 2]
 }
 
-fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
+fn report(histories: &[(String, History)], other_times: &BTreeMap<String, f64>) {
     println!("{:<16}{:>6}  {:<8}{:>11}{:>14}{:>12}", "history", "ops", "verdict", "us", "certified us", "of other");
-    let (mut logs, mut ratios) = (0.0, Vec::new());
+    let (mut log_sum, mut ratios) = (0.0, Vec::new());
     for (name, history) in histories {
         let mut verdict = "";
-        let bare = median(ROUNDS, || {
+        let search_time = median(ROUNDS, || {
             verdict = match blackbox::order(history, Method::Any, u64::MAX) {
                 Ok(_) => "ok",
                 Err(OrderError::Illegal(..)) => "illegal",
@@ -70,14 +70,17 @@ fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
             }
         });
         let certified = median(3, || drop(check(history)));
-        logs += bare.ln();
-        let ratio = others.get(name).map(|other| (bare / other, name));
-        let text = ratio.map_or(String::new(), |(bare, _)| format!("{bare:.4}"));
+        log_sum += search_time.ln();
+        let ratio = other_times.get(name).map(|other| (search_time / other, name));
+        let text = ratio.map_or(String::new(), |(ratio, _)| format!("{ratio:.4}"));
         ratios.extend(ratio);
-        println!("{name:<16}{:>6}  {verdict:<8}{bare:>11.1}{certified:>14.1}{text:>12}", history.operations().len());
+        println!(
+            "{name:<16}{:>6}  {verdict:<8}{search_time:>11.1}{certified:>14.1}{text:>12}",
+            history.operations().len()
+        );
     }
     if !histories.is_empty() {
-        println!("geometric mean {:.1} us", (logs / histories.len() as f64).exp());
+        println!("geometric mean {:.1} us", (log_sum / histories.len() as f64).exp());
     }
     if let Some((worst, name)) = ratios.iter().copied().max_by(|one, two| one.0.total_cmp(&two.0)) {
         let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
@@ -87,13 +90,13 @@ fn report(histories: &[(String, History)], others: &BTreeMap<String, f64>) {
 
 fn read_times(file: &Path) -> BTreeMap<String, f64> {
     let text = std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    let line = |line: &str| {
+    let parse_line = |line: &str| {
         let mut fields = line.split('\t');
         let name = fields.next()?.to_string();
         let times = fields.skip(1).filter_map(|time| time.parse::<f64>().ok());
         times.min_by(f64::total_cmp).map(|least| (name, least))
     };
-    text.lines().filter_map(line).collect()
+    text.lines().filter_map(parse_line).collect()
 }
 
 /// Every history in a directory and its subdirectories, by file name without extension.
@@ -121,8 +124,8 @@ enum Workload {
     Store { keys: u64 },
 }
 
-/// Generates a linearizable history and the order in which its requests took effect. `unknown` is a percentage.
-fn history(seed: u64, count: usize, clients: u64, unknown: u64, workload: Workload) -> (History, Vec<usize>) {
+/// Generates a linearizable history and the order in which its requests took effect.
+fn history(seed: u64, count: usize, clients: u64, unknown_percent: u64, workload: Workload) -> (History, Vec<usize>) {
     let mut random = ChaCha8Rng::seed_from_u64(seed);
     let (mut history, mut store, mut order) = (History::new(), Store::default(), Vec::new());
     // For each client: its pending operation, and the answer once the operation has taken effect.
@@ -144,7 +147,7 @@ fn history(seed: u64, count: usize, clients: u64, unknown: u64, workload: Worklo
                 order.push(id);
                 pending[client] = Some((id, Some(answers)));
             }
-            Some((id, Some(answers))) if random.next_u64() % 100 >= unknown => {
+            Some((id, Some(answers))) if random.next_u64() % 100 >= unknown_percent => {
                 history.end(time, id, Outcome::Done { revision: None, answers });
             }
             Some(_) => {}
@@ -154,7 +157,7 @@ fn history(seed: u64, count: usize, clients: u64, unknown: u64, workload: Worklo
 }
 
 fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> Verb {
-    let small = |random: &mut ChaCha8Rng| Data::from(&*format!("{}", random.next_u64() % 5));
+    let small_value = |random: &mut ChaCha8Rng| Data::from(&*format!("{}", random.next_u64() % 5));
     let key = Data::from(&*format!(
         "k{}",
         random.next_u64()
@@ -165,14 +168,14 @@ fn request(random: &mut ChaCha8Rng, number: usize, workload: Workload) -> Verb {
     ));
     match (workload, random.next_u64() % 6) {
         (_, 0..2) => Verb::Get { key },
-        (Workload::Register, 2..4) => Verb::Put { key, value: small(random) },
-        (Workload::Register, _) => Verb::Cas { key, expected: Some(small(random)), value: small(random) },
+        (Workload::Register, 2..4) => Verb::Put { key, value: small_value(random) },
+        (Workload::Register, _) => Verb::Cas { key, expected: Some(small_value(random)), value: small_value(random) },
         (Workload::Store { .. }, 2..5) => Verb::Put { key, value: Data::from(&*format!("v{number}")) },
         (Workload::Store { .. }, _) => Verb::Delete { key },
     }
 }
 
-fn generated() -> Vec<(String, History)> {
+fn generate_histories() -> Vec<(String, History)> {
     let mut histories = Vec::new();
     for (name, workload) in [("register", Workload::Register), ("store", Workload::Store { keys: 10 })] {
         for (count, clients) in [(80, 5), (400, 10), (2000, 20)] {
@@ -185,7 +188,7 @@ fn generated() -> Vec<(String, History)> {
 fn witness_replay() {
     let (history, order) = history(7, 1_000_000, 64, 0, Workload::Store { keys: 10_000 });
     let micros = median(ROUNDS_LARGE, || {
-        assert!(matches!(check_with_witness(&history, &order), Verdict::Ok { .. }), "the order is right");
+        assert!(matches!(check_with_witness(&history, &order), Verdict::Ok { .. }), "the order must replay");
     });
     println!("replay of {} operations in their order: {:.1} ms", order.len(), micros / 1000.0);
 }

@@ -6,7 +6,7 @@
 //! scenario can be reduced line by line and edited by hand.
 //!
 //! The hash is one folded multiplication per word (the idea of wyhash). A decision costs a few nanoseconds, a tenth of
-//! what a cryptographic generator would need.
+//! the cost of a cryptographic generator.
 
 use iosdb_core::Span;
 
@@ -59,7 +59,7 @@ pub enum Stream {
     Flow,
     /// The keys of a watch, when it begins, and how fast its events are consumed.
     Watch,
-    /// Which member crashes after the stable members have been repaired, and how it crashes.
+    /// Which member crashes once the stable members have been repaired, and how.
     LastCrash,
     /// When a client claims the lock, how long it waits for the lock, and how long it holds it.
     Claim,
@@ -140,16 +140,16 @@ mod tests {
 
     #[test]
     fn choice_depends_only_on_seed_stream_and_words() {
-        let choose = Chooser::new(7);
-        let base = choose.u64(Stream::Delay, &[1, 2, 3]);
+        let chooser = Chooser::new(7);
+        let base = chooser.u64(Stream::Delay, &[1, 2, 3]);
         assert_eq!(base, Chooser::new(7).u64(Stream::Delay, &[1, 2, 3]));
         for other in [
             Chooser::new(8).u64(Stream::Delay, &[1, 2, 3]),
-            choose.u64(Stream::Drop, &[1, 2, 3]),
-            choose.u64(Stream::Delay, &[2, 1, 3]),
-            choose.u64(Stream::Delay, &[1, 2, 4]),
-            choose.u64(Stream::Delay, &[1, 2]),
-            choose.u64(Stream::Delay, &[1, 2, 3, 0]),
+            chooser.u64(Stream::Drop, &[1, 2, 3]),
+            chooser.u64(Stream::Delay, &[2, 1, 3]),
+            chooser.u64(Stream::Delay, &[1, 2, 4]),
+            chooser.u64(Stream::Delay, &[1, 2]),
+            chooser.u64(Stream::Delay, &[1, 2, 3, 0]),
         ] {
             assert_ne!(base, other);
         }
@@ -157,24 +157,24 @@ mod tests {
 
     #[test]
     fn probabilities_and_ranges_match_parameters() {
-        let choose = Chooser::new(42);
-        let hits = (0..100_000).filter(|i| choose.chance(250_000, Stream::Drop, &[*i])).count();
+        let chooser = Chooser::new(42);
+        let hits = (0..100_000).filter(|i| chooser.chance(250_000, Stream::Drop, &[*i])).count();
         assert!((24_000..26_000).contains(&hits), "{hits} of 100000 at 25%");
-        assert!(!choose.chance(0, Stream::Drop, &[1]));
-        assert!(choose.chance(1_000_000, Stream::Drop, &[1]));
+        assert!(!chooser.chance(0, Stream::Drop, &[1]));
+        assert!(chooser.chance(1_000_000, Stream::Drop, &[1]));
         let drawn: std::collections::BTreeSet<u64> =
-            (0..1000).map(|i| choose.between(3, 7, Stream::Delay, &[i])).collect();
+            (0..1000).map(|i| chooser.between(3, 7, Stream::Delay, &[i])).collect();
         assert_eq!(drawn.into_iter().collect::<Vec<_>>(), [3, 4, 5, 6, 7]);
-        assert_eq!(choose.between(9, 9, Stream::Delay, &[1]), 9);
-        assert_eq!(choose.between(9, 3, Stream::Delay, &[1]), 9);
-        choose.between(0, u64::MAX, Stream::Delay, &[1]);
+        assert_eq!(chooser.between(9, 9, Stream::Delay, &[1]), 9);
+        assert_eq!(chooser.between(9, 3, Stream::Delay, &[1]), 9);
+        chooser.between(0, u64::MAX, Stream::Delay, &[1]);
     }
 
     #[test]
     fn adjacent_keys_are_uncorrelated() {
-        let choose = Chooser::new(1);
+        let chooser = Chooser::new(1);
         for bit in 0..64 {
-            let ones = (0..4096).filter(|i| choose.u64(Stream::Think, &[*i, 5]) >> bit & 1 == 1).count();
+            let ones = (0..4096).filter(|i| chooser.u64(Stream::Think, &[*i, 5]) >> bit & 1 == 1).count();
             assert!((1850..2250).contains(&ones), "bit {bit} is set {ones} times of 4096");
         }
     }

@@ -15,24 +15,25 @@ use std::{
 
 thread_local! {
     /// The message of the current panic on this thread, while a run is guarded.
-    static GUARDED: RefCell<Option<String>> = const { RefCell::new(None) };
+    static PANIC_MESSAGE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Calls `run`. The second value is the message of the last panic, even if it was caught inside `run`.
 fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
-            let guarded = GUARDED.with_borrow_mut(|text| text.as_mut().map(|text| *text = info.to_string()).is_some());
-            if !guarded {
-                usual(info);
+            let saved =
+                PANIC_MESSAGE.with_borrow_mut(|text| text.as_mut().map(|text| *text = info.to_string()).is_some());
+            if !saved {
+                previous_hook(info);
             }
         }));
     });
-    GUARDED.set(Some(String::new()));
+    PANIC_MESSAGE.set(Some(String::new()));
     let result = catch_unwind(AssertUnwindSafe(run));
-    (result.ok(), GUARDED.take().unwrap_or_default().replace('\n', " "))
+    (result.ok(), PANIC_MESSAGE.take().unwrap_or_default().replace('\n', " "))
 }
 
 /// Calls `run`. A panic becomes an error with its message.

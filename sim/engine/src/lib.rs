@@ -14,7 +14,7 @@
 //! assert_eq!(simulation.run(&scenario).violation, None);
 //! ```
 //!
-//! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] reduces one that fails, and
+//! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] minimizes a failing one, and
 //! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/your-own-service.md` shows how to find a
 //! bug with them.
 

@@ -38,7 +38,7 @@ oracles! {
     Acceptance = "acceptance",
     /// An acceptance is durable before it is acknowledged or counted.
     Durability = "durability",
-    /// Everything durable is found again after a restart and reported in every promise, at least as an entry with
+    /// Everything durable is recovered after a restart and reported in every promise, at least as an entry with
     /// unknown content. A cluster that is rebuilt from a phase 1 quorum of disks has everything that was chosen.
     Recovery = "recovery",
     /// If a batch is chosen in one view, or could still be chosen there, every later view proposes the same batch.
@@ -66,13 +66,13 @@ oracles! {
     Read = "read",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     Once = "once",
-    /// Log time never decreases and never outruns real time by more than the clocks' rate error.
+    /// Log time never decreases and never runs ahead of real time by more than the clocks' rate error.
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",
     /// A watch gets every event of its keys once and in order, with all events of a revision together. A progress
-    /// notification never arrives ahead of the events that it covers. The watch ends only if events that it has not yet
-    /// received are compacted.
+    /// notification never arrives ahead of the events that it covers. The watch ends only if compaction removes events
+    /// that it has not yet received.
     Watch = "watch",
     /// A lock, an election or a semaphore has no more holders than permits. A lease lasts at least as long as its
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
@@ -89,7 +89,7 @@ oracles! {
     Availability = "availability",
     /// After faults have stopped, every operation accepted from a live client finishes.
     Liveness = "liveness",
-    /// Load alone causes no election, and ends no session or lease that its owner refreshes.
+    /// Load alone causes no election, and expires no session or lease that its owner refreshes.
     Stability = "stability",
     /// Under steady overload, the writes that are executed in time use at least half of the bottleneck's capacity.
     Goodput = "goodput",
@@ -165,8 +165,8 @@ impl Violation {
         if self.oracle.needs_a_whole_run() {
             return String::new();
         }
-        let particular = |char: char| char.is_ascii_digit() || "{}[]()\"".contains(char);
-        let words = self.text.split_whitespace().filter(|word| !word.contains(particular));
+        let is_run_specific = |char: char| char.is_ascii_digit() || "{}[]()\"".contains(char);
+        let words = self.text.split_whitespace().filter(|word| !word.contains(is_run_specific));
         words.collect::<Vec<_>>().join(" ")
     }
 }
@@ -188,8 +188,8 @@ impl Checks {
 
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Checks) {
-        for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
-            *mine += theirs;
+        for (count, other_count) in self.0.iter_mut().zip(&other.0) {
+            *count += other_count;
         }
     }
 

@@ -339,8 +339,8 @@ impl Counters {
     }
 
     pub fn merge(&mut self, other: &Counters) {
-        for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
-            *mine += theirs;
+        for (count, other_count) in self.0.iter_mut().zip(&other.0) {
+            *count += other_count;
         }
     }
 
@@ -365,8 +365,8 @@ impl Sent {
     }
 
     pub fn merge(&mut self, other: &Sent) {
-        for (mine, theirs) in self.0.iter_mut().zip(&other.0) {
-            *mine += theirs;
+        for (count, other_count) in self.0.iter_mut().zip(&other.0) {
+            *count += other_count;
         }
     }
 

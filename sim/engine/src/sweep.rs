@@ -44,7 +44,7 @@ pub struct Shard {
 impl Shard {
     pub const WHOLE: Shard = Shard { index: 0, of: 1 };
 
-    /// The number of `seeds` in this shard.
+    /// How many of `seeds` belong to this shard.
     pub fn count(self, seeds: &Range<u64>) -> u64 {
         (seeds.end - seeds.start).saturating_sub(self.index).div_ceil(self.of)
     }
@@ -76,7 +76,7 @@ pub struct Campaign {
     pub met: CoverageCounts,
     pub sent: Sent,
     pub checks: Checks,
-    /// The sum of one hash per run, over that run's seed and digest. It does not depend on the order of the runs.
+    /// The sum, over all runs, of a hash of the run's seed and digest. It does not depend on the order of the runs.
     pub digest: u64,
     /// Failed runs, sorted by seed.
     pub failures: Vec<FailedRun>,
@@ -124,9 +124,9 @@ impl Sweep {
     pub fn chunks(&self, runs: u64) -> impl Iterator<Item = Sweep> {
         let step = runs.saturating_mul(self.shard.of);
         let Range { start, end } = self.seeds;
-        let firsts = std::iter::successors(Some(start), move |first| first.checked_add(step))
+        let chunk_starts = std::iter::successors(Some(start), move |first| first.checked_add(step))
             .take_while(move |first| *first < end);
-        firsts.map(move |first| Sweep { seeds: first..first.saturating_add(step).min(end), ..self.clone() })
+        chunk_starts.map(move |first| Sweep { seeds: first..first.saturating_add(step).min(end), ..self.clone() })
     }
 
     /// Runs all seeds until `should_stop` returns true. `progress` is called after every run, with true if that run
@@ -142,7 +142,7 @@ impl Sweep {
         let cut_short = AtomicBool::new(false);
         let sum = Mutex::new(Campaign::default());
         let work = || {
-            let mut own = Campaign::default();
+            let mut subtotal = Campaign::default();
             let mut runner = new_runner();
             loop {
                 if should_stop() {
@@ -154,10 +154,11 @@ impl Sweep {
                 if position >= total {
                     break;
                 }
-                let failed = self.run_seed(new_runner, &mut runner, self.shard.seed(&self.seeds, position), &mut own);
+                let failed =
+                    self.run_seed(new_runner, &mut runner, self.shard.seed(&self.seeds, position), &mut subtotal);
                 progress(failed);
             }
-            sum.lock().expect("no thread panics while it joins sums").join(own);
+            sum.lock().expect("no thread panics while it joins sums").join(subtotal);
         };
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
@@ -229,12 +230,14 @@ pub fn second_run(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome
 /// The first event in which two traces differ, which hints at the source of the nondeterminism.
 fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
     let (one, other) = (trace(), trace());
-    let same = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
-    if same == one.len() && same == other.len() {
+    let common_prefix = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
+    if common_prefix == one.len() && common_prefix == other.len() {
         return "two traces of it are equal".into();
     }
-    let event = |lines: &[String]| lines.get(same).map_or("nothing more".into(), |line| format!("\"{}\"", line.trim()));
-    format!("event {} is {} in one trace of it and {} in another", same + 1, event(&one), event(&other))
+    let event = |lines: &[String]| {
+        lines.get(common_prefix).map_or("nothing more".into(), |line| format!("\"{}\"", line.trim()))
+    };
+    format!("event {} is {} in one trace of it and {} in another", common_prefix + 1, event(&one), event(&other))
 }
 
 #[cfg(test)]
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_event_in_which_traces_differ_is_named() {
+    fn reports_first_event_in_which_traces_differ() {
         let lines = |text: &str| text.split(' ').map(str::to_string).collect::<Vec<_>>();
         let compared = |one: &str, other: &str| {
             let mut traces = vec![lines(other), lines(one)];

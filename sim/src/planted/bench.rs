@@ -45,7 +45,7 @@ pub struct CampaignResult {
     pub seconds: f64,
     /// The combined digest of the runs of those seeds.
     pub digest: String,
-    /// The oracle that fired first and the scenario of that seed; `None` if all seeds passed.
+    /// The first oracle that fired, and the scenario file of the failing seed; `None` if all seeds passed.
     pub caught: Option<(String, PathBuf)>,
 }
 
@@ -62,7 +62,7 @@ pub struct Trial {
     pub small: Option<ShrunkScenario>,
 }
 
-/// A failing scenario that was shrunk by the simulator build that contains the bug.
+/// A failing scenario after shrinking. The simulator that shrank it contains the planted bug.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ShrunkScenario {
     /// The number of directives.
@@ -84,15 +84,15 @@ impl Bench {
     pub fn run(&self, root: &Path, spec: &Spec) -> Result<Trial, String> {
         self.tree.update(&spec.apply(root)?)?;
         let simulator = self.build()?;
-        let found = self.tree.scratch().join("found").join(&spec.name);
+        let out_dir = self.tree.scratch().join("found").join(&spec.name);
         let mut results = Vec::new();
-        for first in CAMPAIGNS {
-            let result = campaign(&simulator, first..first + spec.seeds, &found)?;
+        for first_seed in CAMPAIGNS {
+            let result = campaign(&simulator, first_seed..first_seed + spec.seeds, &out_dir)?;
             // One campaign that misses a bug, or that reports a violation for a harmless change, is enough to fail the
             // trial.
-            let decided = result.caught.is_some() == spec.harmless;
+            let trial_failed = result.caught.is_some() == spec.harmless;
             results.push(result);
-            if decided {
+            if trial_failed {
                 break;
             }
         }
@@ -100,7 +100,7 @@ impl Bench {
         let first = CAMPAIGNS[results.len() - 1];
         let exercised = missed.is_none_or(|result| result.digest != digest_without_bug(first..first + spec.seeds));
         let caught = results.iter().find_map(|result| result.caught.as_ref());
-        let small = caught.map(|(_, scenario)| shrunk(&simulator, scenario)).transpose()?;
+        let small = caught.map(|(_, scenario)| shrink_and_replay(&simulator, scenario)).transpose()?;
         Ok(Trial { spec: spec.clone(), results, exercised, small })
     }
 
@@ -146,7 +146,7 @@ impl Bench {
 }
 
 /// Shrinks a scenario and replays the result.
-fn shrunk(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario, String> {
+fn shrink_and_replay(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario, String> {
     let file = scenario.with_extension("small.ios");
     let run = |arguments: &[&std::ffi::OsStr]| {
         let output = Command::new(simulator).args(arguments).output();
@@ -154,10 +154,10 @@ fn shrunk(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario, String> {
     };
     #[expect(clippy::disallowed_types, reason = "how long shrinking takes is real time; no run depends on it")]
     let began = std::time::Instant::now();
-    let made = run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
+    let shrink_output = run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
     let seconds = began.elapsed().as_secs_f64();
-    if !made.status.success() {
-        let message = String::from_utf8_lossy(&made.stderr);
+    if !shrink_output.status.success() {
+        let message = String::from_utf8_lossy(&shrink_output.stderr);
         return Err(format!("{} does not shrink: {}", scenario.display(), message.trim_end()));
     }
     let text = fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
@@ -166,7 +166,7 @@ fn shrunk(simulator: &Path, scenario: &Path) -> Result<ShrunkScenario, String> {
     Ok(ShrunkScenario { lines, seconds, fails, file })
 }
 
-/// The digest of these seeds in this simulator, which has no planted bug.
+/// The digest of these seeds when they run in the current process, which has no planted bug.
 fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let sweep = Sweep { profile: Profile::Swarm, seeds, shard: Shard::WHOLE, jobs };
@@ -174,10 +174,10 @@ fn digest_without_bug(seeds: std::ops::Range<u64>) -> String {
 }
 
 /// Runs seeds on one processor core until one fails.
-fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Result<CampaignResult, String> {
+fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, out_dir: &Path) -> Result<CampaignResult, String> {
     let io_error = |error: std::io::Error| format!("cannot run {}: {error}", simulator.display());
-    fs::create_dir_all(found).map_err(io_error)?;
-    let report = found.join(format!("{}.json", seeds.start));
+    fs::create_dir_all(out_dir).map_err(io_error)?;
+    let report = out_dir.join(format!("{}.json", seeds.start));
     let mut child = Command::new(simulator)
         .args([
             "--seeds",
@@ -189,18 +189,18 @@ fn campaign(simulator: &Path, seeds: std::ops::Range<u64>, found: &Path) -> Resu
             "--json",
         ])
         .arg("--out")
-        .arg(found)
+        .arg(out_dir)
         .stdout(fs::File::create(&report).map_err(io_error)?)
         .stderr(Stdio::null())
         .spawn()
         .map_err(io_error)?;
-    let mut left = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
+    let mut polls_left = TIMEOUT.as_millis() / POLL_INTERVAL.as_millis();
     while child.try_wait().map_err(io_error)?.is_none() {
-        if left == 0 {
+        if polls_left == 0 {
             child.kill().and_then(|()| child.wait()).map_err(io_error)?;
             return Err(format!("seeds {}..{} hang: none was done with in {TIMEOUT:?}", seeds.start, seeds.end));
         }
-        left -= 1;
+        polls_left -= 1;
         #[expect(clippy::disallowed_methods, reason = "another process is waited for; no run depends on it")]
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -229,8 +229,8 @@ impl Trial {
         if let Some(small) = self.small.as_ref().filter(|small| !small.fails) {
             return Some(format!("{} does not fail as it says", small.file.display()));
         }
-        let other = caught.into_iter().find(|oracle| !self.spec.expects(oracle));
-        other.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
+        let unexpected = caught.into_iter().find(|oracle| !self.spec.expects(oracle));
+        unexpected.map(|oracle| format!("{oracle} fires, which is not among {}", self.spec.oracles.join(", ")))
     }
 
     /// The oracles that fired, one per campaign.
@@ -257,7 +257,7 @@ impl Trial {
 pub(super) mod tests {
     use super::*;
 
-    /// A result with the given expected oracles and campaigns.
+    /// Builds a trial from the expected oracles and, per campaign, its seeds, its seconds and the oracle that fired.
     pub fn trial(name: &str, oracles: &[&str], found: &[(u64, f64, Option<&str>)]) -> Trial {
         let spec = Spec {
             name: name.into(),
@@ -285,8 +285,8 @@ pub(super) mod tests {
         assert_eq!((good.error(), good.median_seeds(), good.median_seconds()), (None, 9, 3.0));
         let missed = trial("bug", &["commit"], &[(9, 3.0, Some("commit")), (100, 9.0, None)]);
         assert!(missed.error().unwrap().contains("caught in 1 campaigns"));
-        let idle = Trial { exercised: false, ..missed };
-        assert!(idle.error().unwrap().contains("never exercised"));
+        let unexercised = Trial { exercised: false, ..missed };
+        assert!(unexercised.error().unwrap().contains("never exercised"));
         let other = trial("bug", &["commit"], &[(9, 3.0, Some("window"))]);
         assert!(other.error().unwrap().contains("window fires"));
         let mut other = good.clone();

@@ -9,8 +9,8 @@
 //! files are compiled again. Then three campaigns with different first seeds run on one processor core until each has
 //! found the bug ([`Bench`]).
 //!
-//! No bugs are planted in the simulator itself, because each oracle has a test in which it fires. This module does not
-//! evaluate runs either, because the simulator built with the bug reports its own failures.
+//! No bugs are planted in the simulator itself, because each oracle already has a test that makes it fire. This module
+//! does not judge runs: the simulator that is built with the bug reports its own failures.
 
 mod bench;
 mod spec;

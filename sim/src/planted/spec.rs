@@ -66,7 +66,7 @@ impl Spec {
         if !(1..=SEEDS_MAX).contains(&self.seeds) {
             return Err(format!("seeds is from 1 to {SEEDS_MAX}"));
         }
-        let Some(Edit { file, .. }) = self.edits.iter().find(|edit| !is_inside(&edit.file)) else {
+        let Some(Edit { file, .. }) = self.edits.iter().find(|edit| !is_in_tree(&edit.file)) else {
             return if self.edits.is_empty() { Err("it changes nothing".into()) } else { Ok(()) };
         };
         Err(format!("{file} is not a path from the root of the workspace"))
@@ -98,7 +98,7 @@ impl Spec {
 }
 
 /// Whether a path stays inside the source tree.
-fn is_inside(file: &str) -> bool {
+fn is_in_tree(file: &str) -> bool {
     let path = Path::new(file);
     path.components().count() > 0 && path.components().all(|part| matches!(part, Component::Normal(_)))
 }
@@ -111,7 +111,7 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
     for entry in fs::read_dir(directory).map_err(unreadable)? {
         paths.push(entry.map_err(unreadable)?.path());
     }
-    paths.retain(|path| path.extension().is_some_and(|ending| ending == "toml"));
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
     paths.sort();
     let mut specs = Vec::new();
     for path in paths {
@@ -119,10 +119,10 @@ pub fn load(directory: &Path, root: &Path, names: &[String]) -> Result<Vec<Spec>
         if !names.is_empty() && !names.contains(&name) {
             continue;
         }
-        let in_file = |why: String| format!("{}: {}", path.display(), why.trim_end());
-        let text = fs::read_to_string(&path).map_err(|error| in_file(error.to_string()))?;
-        let spec = Spec::parse(&name, &text).map_err(in_file)?;
-        spec.apply(root).map_err(in_file)?;
+        let with_path = |why: String| format!("{}: {}", path.display(), why.trim_end());
+        let text = fs::read_to_string(&path).map_err(|error| with_path(error.to_string()))?;
+        let spec = Spec::parse(&name, &text).map_err(with_path)?;
+        spec.apply(root).map_err(with_path)?;
         specs.push(spec);
     }
     if let Some(absent) = names.iter().find(|name| !specs.iter().any(|spec| spec.name == **name)) {
@@ -143,13 +143,13 @@ pub fn sample(mut specs: Vec<Spec>, count: usize, key: u64) -> Vec<Spec> {
 mod tests {
     use super::*;
 
-    const WHOLE: &str = "about = \"a\"\nhistory = \"h\"\noracles = [\"commit\"]\nseeds = 9\n";
+    const HEADER: &str = "about = \"a\"\nhistory = \"h\"\noracles = [\"commit\"]\nseeds = 9\n";
 
     fn edit(find: &str, replace: &str) -> String {
         format!("[[edit]]\nfile = \"a.rs\"\nfind = \"{find}\"\nreplace = \"{replace}\"\n")
     }
 
-    fn refused(text: &str, message: &str) {
+    fn assert_refused(text: &str, message: &str) {
         let error = Spec::parse("name", text).unwrap_err();
         assert!(error.contains(message), "{text}: {error}");
     }
@@ -157,25 +157,25 @@ mod tests {
     #[test]
     fn an_invalid_spec_is_refused_with_a_reason() {
         let edit = edit("x", "y");
-        assert!(Spec::parse("name", &format!("{WHOLE}{edit}")).is_ok());
-        refused(WHOLE, "missing field `edit`");
-        refused(&format!("{WHOLE}edit = []\n"), "changes nothing");
-        refused(&format!("{WHOLE}colour = 3\n{edit}"), "unknown field `colour`");
-        refused(&format!("{WHOLE}harmless = true\n{edit}"), "a harmless change none");
-        refused(&format!("{WHOLE}{edit}").replace("[\"commit\"]", "[]"), "names the oracles");
-        refused(&format!("{WHOLE}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
-        refused(&format!("{WHOLE}{edit}").replace("= 9", "= 0"), "from 1 to");
-        refused(&format!("{WHOLE}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");
-        refused(&format!("{WHOLE}{edit}").replace("\"h\"", "\" \""), "a sentence each");
+        assert!(Spec::parse("name", &format!("{HEADER}{edit}")).is_ok());
+        assert_refused(HEADER, "missing field `edit`");
+        assert_refused(&format!("{HEADER}edit = []\n"), "changes nothing");
+        assert_refused(&format!("{HEADER}colour = 3\n{edit}"), "unknown field `colour`");
+        assert_refused(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change none");
+        assert_refused(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "names the oracles");
+        assert_refused(&format!("{HEADER}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
+        assert_refused(&format!("{HEADER}{edit}").replace("= 9", "= 0"), "from 1 to");
+        assert_refused(&format!("{HEADER}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");
+        assert_refused(&format!("{HEADER}{edit}").replace("\"h\"", "\" \""), "a sentence each");
     }
 
     #[test]
     fn edit_requires_exactly_one_match() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("a.rs"), "one two two").unwrap();
-        let apply = |edits: &str| Spec::parse("name", &format!("{WHOLE}{edits}")).unwrap().apply(root.path());
+        let apply = |edits: &str| Spec::parse("name", &format!("{HEADER}{edits}")).unwrap().apply(root.path());
         let both = [edit("one", "three"), edit("three two ", "")].concat();
-        assert_eq!(apply(&both).unwrap()["a.rs"], "two", "the second sees what the first left");
+        assert_eq!(apply(&both).unwrap()["a.rs"], "two", "the second edit applies to the result of the first");
         assert!(apply(&edit("two", "x")).unwrap_err().contains("occurs 2 times in a.rs"));
         assert!(apply(&edit("four", "x")).unwrap_err().contains("occurs 0 times in a.rs"));
         assert!(apply(&edit("one", "one")).is_err());
@@ -189,20 +189,20 @@ mod tests {
         let harmless = specs.iter().filter(|spec| spec.harmless).count();
         assert!(specs.len() - harmless >= 40 && harmless >= 10, "{} specs, {harmless} of them harmless", specs.len());
         for spec in &specs {
-            assert!(spec.harmless == spec.name.starts_with("harmless-"), "{}: the name says so", spec.name);
+            assert!(spec.harmless == spec.name.starts_with("harmless-"), "{}: name and `harmless` differ", spec.name);
         }
     }
 
     #[test]
     fn samples_have_requested_size_and_cover_all_specs() {
         let specs: Vec<Spec> = ["a", "b", "c", "d", "e", "f"]
-            .map(|name| Spec::parse(name, &format!("{WHOLE}{}", edit("x", "y"))).unwrap())
+            .map(|name| Spec::parse(name, &format!("{HEADER}{}", edit("x", "y"))).unwrap())
             .into();
         let mut seen: BTreeMap<String, u32> = BTreeMap::new();
         for key in 0..100 {
-            let some = sample(specs.clone(), 2, key);
-            assert_eq!((some.len(), &some), (2, &sample(specs.clone(), 2, key)));
-            some.into_iter().for_each(|spec| *seen.entry(spec.name).or_default() += 1);
+            let selected = sample(specs.clone(), 2, key);
+            assert_eq!((selected.len(), &selected), (2, &sample(specs.clone(), 2, key)));
+            selected.into_iter().for_each(|spec| *seen.entry(spec.name).or_default() += 1);
         }
         assert_eq!(seen.len(), specs.len());
         assert_eq!(sample(specs.clone(), 9, 1), specs);

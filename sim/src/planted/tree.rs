@@ -1,7 +1,7 @@
 //! A copy of the workspace's sources in which bugs are planted. The copy is reused for each bug.
 //!
-//! A file is only written if its contents differ. Its modification time then stays valid for cargo, and unchanged
-//! crates are not compiled again.
+//! A file is only written if its contents differ. Unchanged files thus keep their modification times, and cargo does
+//! not compile their crates again.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use std::{
 /// Directories that contain no sources.
 const SKIPPED: [&str; 4] = ["target", "corpus", "artifacts", "planted"];
 
-/// Files that the root of a workspace must contain; they are copied from there.
+/// Files that the root of a workspace must contain. They are copied too.
 const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl Tree {
 
     fn copy(&self, edited: &BTreeMap<String, String>) -> io::Result<()> {
         for name in MANIFESTS {
-            self.put(Path::new(name), edited)?;
+            self.copy_file(Path::new(name), edited)?;
         }
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
@@ -62,11 +62,11 @@ impl Tree {
         for entry in fs::read_dir(self.root.join(folder))? {
             let entry = entry?;
             let (name, kind) = (entry.file_name(), entry.file_type()?);
-            let is_module = folder.ends_with("src");
-            if kind.is_dir() && (is_module || is_source(&name.to_string_lossy())) {
+            let holds_modules = folder.ends_with("src");
+            if kind.is_dir() && (holds_modules || is_source(&name.to_string_lossy())) {
                 self.copy_folder(&folder.join(&name), edited)?;
             } else if kind.is_file() {
-                self.put(&folder.join(&name), edited)?;
+                self.copy_file(&folder.join(&name), edited)?;
             }
             names.push(name);
         }
@@ -81,13 +81,13 @@ impl Tree {
         Ok(())
     }
 
-    fn put(&self, file: &Path, edited: &BTreeMap<String, String>) -> io::Result<()> {
+    fn copy_file(&self, file: &Path, edited: &BTreeMap<String, String>) -> io::Result<()> {
         let wanted = match edited.iter().find(|(name, _)| Path::new(name) == file) {
             Some((_, text)) => text.clone().into_bytes(),
             None => fs::read(self.root.join(file))?,
         };
         let copy = self.scratch.join(file);
-        if fs::read(&copy).is_ok_and(|there| there == wanted) {
+        if fs::read(&copy).is_ok_and(|current| current == wanted) {
             return Ok(());
         }
         fs::write(copy, wanted)
@@ -128,7 +128,7 @@ mod tests {
         let edited = BTreeMap::from([("core/src/planted/a.rs".to_string(), "bug".to_string())]);
         tree.update(&edited).unwrap();
         assert_eq!(read("core/src/planted/a.rs"), "bug");
-        assert_eq!(fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(), old, "left alone");
+        assert_eq!(fs::metadata(copy("core/src/b.rs")).unwrap().modified().unwrap(), old, "not rewritten");
 
         fs::remove_file(root.path().join("core/src/b.rs")).unwrap();
         tree.update(&BTreeMap::new()).unwrap();

@@ -12,12 +12,12 @@ use iosdb_sim::internals::{
 };
 use iosdb_store::Operation;
 
-/// The client deadline, longer than any run.
+/// The timeout of a request; it is longer than any run.
 const TIMEOUT: Span = Span::secs(3600);
 
-/// Maximum pause of a client between two requests. Without a pause, clients that have waited for each other once stay
-/// locked in a fixed cycle, and the figures describe that cycle instead of the cluster.
-const THINK: Span = Span::millis(5);
+/// Maximum pause of a client between two requests. Without a pause, clients that once wait for each other remain
+/// in a fixed cycle, and the figures describe that cycle instead of the cluster.
+const THINK_TIME_MAX: Span = Span::millis(5);
 
 #[derive(Debug)]
 pub(super) struct SimClient {
@@ -63,8 +63,8 @@ impl Cluster<'_> {
             });
             // The first requests are sent after a leader is elected. Otherwise a refused client would move to a member
             // that accepts its requests and stay there.
-            let begun = Time::ZERO + Span(WARM_UP.0 / 2);
-            let at = begun + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(name)]));
+            let earliest = Time::ZERO + Span(WARM_UP.0 / 2);
+            let at = earliest + Span(self.choose.between(0, 40_000_000, Stream::Think, &[u64::from(name)]));
             self.queue.put(at, Class::Ready, Scheduled::Begin { client: name });
         }
     }
@@ -121,9 +121,9 @@ impl Cluster<'_> {
 
     /// The client's endpoint that currently uses this connection, if any.
     fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
-        let known = self.connections[connection.0 as usize];
-        let (_, call) = self.clients[usize::from(known.client)].calls[known.endpoint];
-        (call.connection == Some(connection)).then_some(EndpointId(known.endpoint))
+        let entry = self.connections[connection.0 as usize];
+        let (_, call) = self.clients[usize::from(entry.client)].calls[entry.endpoint];
+        (call.connection == Some(connection)).then_some(EndpointId(entry.endpoint))
     }
 
     pub(super) fn client_timer(&mut self, name: u8) {
@@ -133,7 +133,7 @@ impl Cluster<'_> {
         if client.machine.deadline().is_some_and(|at| at <= now) {
             self.feed_client(name, ClientInput::Wake);
         } else {
-            self.schedule_client(name);
+            self.schedule_client_timer(name);
         }
     }
 
@@ -145,17 +145,17 @@ impl Cluster<'_> {
         for output in outputs {
             self.perform_for_client(client, output);
         }
-        self.schedule_client(client);
+        self.schedule_client_timer(client);
     }
 
     fn perform_for_client(&mut self, client: u8, output: ClientOutput) {
-        let end = self.setup.nodes + client;
+        let sender = self.setup.nodes + client;
         match output {
             ClientOutput::Connect { endpoint: EndpointId(endpoint) } => {
                 let (node, call) = &mut self.client(client).calls[endpoint];
                 *call = Call { attempt: call.attempt + 1, connection: None, is_connecting: true };
                 let (node, attempt) = (*node, call.attempt);
-                self.send(end, node.0, 0, Content::Connect { endpoint, attempt });
+                self.send(sender, node.0, 0, Content::Connect { endpoint, attempt });
             }
             ClientOutput::Disconnect { endpoint } => {
                 let (_, call) = &mut self.client(client).calls[endpoint.0];
@@ -167,7 +167,7 @@ impl Cluster<'_> {
             ClientOutput::Send { endpoint, request } => {
                 if let (node, Call { connection: Some(connection), .. }) = self.client(client).calls[endpoint.0] {
                     let bytes = self.encoded_size(&request);
-                    self.send(end, node.0, bytes, Content::Request(connection, request));
+                    self.send(sender, node.0, bytes, Content::Request(connection, request));
                 }
             }
             ClientOutput::Complete { outcome, .. } => {
@@ -178,7 +178,7 @@ impl Cluster<'_> {
                 }
                 let (number, _) = self.client(client).begun;
                 let words = [u64::from(client), number];
-                let think_time = self.choose.span((Span::ZERO, THINK), Stream::Think, &words);
+                let think_time = self.choose.span((Span::ZERO, THINK_TIME_MAX), Stream::Think, &words);
                 self.queue.put(now + think_time, Class::Ready, Scheduled::Begin { client });
             }
             ClientOutput::Learned { endpoint, address } => {
@@ -200,11 +200,11 @@ impl Cluster<'_> {
         self.send(self.setup.nodes + client, node.0, 0, Content::Closed(connection));
     }
 
-    fn schedule_client(&mut self, name: u8) {
+    fn schedule_client_timer(&mut self, name: u8) {
         let client = &mut self.clients[usize::from(name)];
         let Some(at) = client.machine.deadline() else { return };
         match client.timer {
-            Some((_, earlier)) if earlier <= at => return,
+            Some((_, scheduled)) if scheduled <= at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }

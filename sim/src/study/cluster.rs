@@ -1,7 +1,7 @@
 //! A single measured run: real nodes and real clients on the network of [`super::wires`], in simulated time.
 //!
-//! This driver is like that of `World`, and reuses its event queue, disks and clocks. Nothing fails here unless the
-//! setup says so, and traffic is measured instead of checked. It is a separate driver so that the measurements do not
+//! This driver is like that of `World`, and reuses its event queue, disks and clocks. The only fault is the one in
+//! the setup, and traffic is measured instead of checked. It is a separate driver so that the measurements do not
 //! slow down the sweeps of seeds. Messages are passed unencoded, but are counted at their encoded size.
 //!
 //! During [`WARM_UP`] the cluster is bootstrapped, elects a leader and opens sessions. Then the fault occurs and the
@@ -61,7 +61,7 @@ pub(super) enum Scheduled {
     ClientTimer {
         client: u8,
     },
-    /// A client sends its first request.
+    /// A client sends its next request.
     Begin {
         client: u8,
     },
@@ -212,11 +212,11 @@ impl<'a> Cluster<'a> {
                     self.feed(node, Input::Wake);
                 }
             }
-            Scheduled::Timer { node } => self.timer(node),
+            Scheduled::Timer { node } => self.on_timer(node),
             Scheduled::DiskDone { node, op } => self.disk_done(node, op),
             Scheduled::ClientTimer { client } => self.client_timer(client),
             Scheduled::Begin { client } => self.submit_request(client),
-            Scheduled::Measure => self.measure(),
+            Scheduled::Measure => self.begin_measurement(),
         }
     }
 
@@ -265,12 +265,12 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// A client opens a connection. A running member accepts it, a running machine without a member refuses it, and a
-    /// machine without power stays silent.
+    /// A client opens a connection. It is accepted if the member is running, refused if only its machine is, and
+    /// unanswered if the machine has no power.
     fn on_connect(&mut self, from: u8, to: NodeId, endpoint: usize, attempt: u32) {
         let member = self.member(to);
-        let (runs, powered) = (member.node.is_some(), member.powered);
-        let connection = runs.then(|| {
+        let (is_running, powered) = (member.node.is_some(), member.powered);
+        let connection = is_running.then(|| {
             self.connections.push(ClientConnection { client: from - self.setup.nodes, endpoint, node: to });
             ConnectionId(self.connections.len() as u64 - 1)
         });
@@ -291,8 +291,8 @@ impl<'a> Cluster<'a> {
         let config = NodeConfig { node: id, configuration, options: self.setup.options() };
         let seed = self.choose.u64(Stream::NodeSeed, &[u64::from(id.0)]);
         let member = self.member(id);
-        let local = member.clock.read(now);
-        let opened = Node::open(config, Store::default(), seed, local, &mut member.disk);
+        let local_time = member.clock.read(now);
+        let opened = Node::open(config, Store::default(), seed, local_time, &mut member.disk);
         member.node = Some(opened.expect("a freshly formatted disk opens"));
         member.powered = true;
         for peer in (0..self.setup.nodes).map(NodeId) {
@@ -303,7 +303,7 @@ impl<'a> Cluster<'a> {
                 self.queue.put(at, Class::Ready, Scheduled::Link { node: peer, peer: id, up: true });
             }
         }
-        self.schedule(id);
+        self.schedule_timer(id);
     }
 
     /// Runs one step of a member's node, if one is running, and performs its outputs.
@@ -316,7 +316,7 @@ impl<'a> Cluster<'a> {
             for output in outputs.drain(..) {
                 self.perform(id, output);
             }
-            self.schedule(id);
+            self.schedule_timer(id);
         }
         self.outputs = outputs;
     }
@@ -329,7 +329,7 @@ impl<'a> Cluster<'a> {
                 let client = self.setup.nodes + self.connections[connection.0 as usize].client;
                 self.send(id.0, client, bytes, Content::Response(connection, response));
             }
-            Output::Disk { op, action } => self.submit(id, op, action),
+            Output::Disk { op, action } => self.submit_disk_op(id, op, action),
             Output::Note(note) => self.note(id, &note),
             Output::Close { .. } | Output::Stopped => unreachable!("nobody asks a node to stop"),
             Output::Fence(fault) => panic!("{id} stops itself although nothing is wrong: {fault}"),
@@ -349,12 +349,12 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    fn submit(&mut self, id: NodeId, op: OpId, action: DiskAction) {
+    fn submit_disk_op(&mut self, id: NodeId, op: OpId, action: DiskAction) {
         let (now, choose) = (self.now(), self.choose);
         let member = self.member(id);
         // The latency varies from 0.5 to 1.5 times the average, so that clients do not settle into a fixed cycle.
-        let around = (Span(member.sync.0 / 2), Span(member.sync.0 / 2 * 3));
-        let latency = choose.span(around, Stream::DiskLatency, &[u64::from(id.0), op.0]);
+        let latency_range = (Span(member.sync.0 / 2), Span(member.sync.0 / 2 * 3));
+        let latency = choose.span(latency_range, Stream::DiskLatency, &[u64::from(id.0), op.0]);
         if member.disk.submit(op, 1, action, latency) {
             self.queue.put(now + latency, Class::Ready, Scheduled::DiskDone { node: id, op });
         }
@@ -374,20 +374,20 @@ impl<'a> Cluster<'a> {
     }
 
     /// A timer fires; if the deadline has moved, it is rescheduled.
-    fn timer(&mut self, id: NodeId) {
+    fn on_timer(&mut self, id: NodeId) {
         let now = self.now();
         let member = self.member(id);
         member.timer = None;
         let Some((deadline, timer)) = member.node.as_ref().and_then(Node::deadline) else { return };
         if timer == Timer::Turn || member.clock.when(now, deadline) > now {
-            self.schedule(id);
+            self.schedule_timer(id);
         } else {
             self.feed(id, Input::Wake);
         }
     }
 
     /// Schedules a member's timer, never later than its deadline.
-    fn schedule(&mut self, id: NodeId) {
+    fn schedule_timer(&mut self, id: NodeId) {
         let now = self.queue.now();
         let member = &mut self.members[usize::from(id.0)];
         let Some((deadline, timer)) = member.node.as_ref().and_then(Node::deadline) else { return };
@@ -399,7 +399,7 @@ impl<'a> Cluster<'a> {
         }
         let at = member.clock.when(now, deadline);
         match member.timer {
-            Some((_, earlier)) if earlier <= at => return,
+            Some((_, scheduled)) if scheduled <= at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
@@ -408,7 +408,7 @@ impl<'a> Cluster<'a> {
 
     // ---- Faults.
 
-    fn measure(&mut self) {
+    fn begin_measurement(&mut self) {
         let now = self.now();
         self.meter.begin(now);
         let leading = self.members.iter().zip(0..).filter_map(|(member, id)| Some((member.leading?, NodeId(id))));
@@ -459,7 +459,7 @@ impl<'a> Cluster<'a> {
 }
 
 impl Machine {
-    /// A machine with a formatted disk that has not started yet.
+    /// Creates a machine with a formatted disk. Its node is not started yet.
     fn new(setup: &Setup, choose: Chooser, id: NodeId) -> Self {
         let configuration = setup.configuration().expect("the caller checks the setup");
         let word = |half| choose.u64(Stream::DiskNonce, &[u64::from(id.0), half]);

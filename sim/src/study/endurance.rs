@@ -3,7 +3,7 @@
 //!
 //! The run is divided into ten intervals of equal work. Deterministic figures are checked: events, messages, bytes and
 //! disk operations per commit, latency in simulated time, and the size of the disks. Memory is checked as well, because
-//! a leak shows regardless of the machine's load. Processor time is only printed, because it depends on that load.
+//! a leak is visible under any machine load. Processor time is only printed, because it depends on that load.
 
 use super::{
     cluster::Cluster,
@@ -18,12 +18,12 @@ use std::fmt::Write;
 const INTERVALS: u64 = 10;
 /// The permitted relative difference between the first and the last interval. It is needed because session ids and log
 /// indexes grow with the age of the cluster and take more bytes.
-const DRIFT: f64 = 0.05;
-/// Size of a log segment in bytes; small, so that undeleted segments show soon.
-const SEGMENT: u64 = 128 << 10;
+const GROWTH_MAX: f64 = 0.05;
+/// Size of a log segment in bytes; small, so that a failure to delete segments is noticed early.
+const SEGMENT_BYTES: u64 = 128 << 10;
 /// The permitted growth in disk usage, in bytes. Usage fluctuates as snapshots and segments are created and removed.
-const DISK_SLACK: u64 = 4 * SEGMENT;
-/// The permitted growth in memory after the first interval, in bytes: allocators keep freed memory, and the peak comes
+const DISK_SLACK: u64 = 4 * SEGMENT_BYTES;
+/// The permitted growth in memory after the first interval, in bytes: allocators keep freed memory, and usage peaks
 /// late.
 const MEMORY_SLACK: u64 = 16 << 20;
 
@@ -61,7 +61,7 @@ pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
         outstanding: 32,
         payload: 64,
         snapshot_interval,
-        segment: (SEGMENT, 512),
+        segment: (SEGMENT_BYTES, 512),
         ..Conditions::default()
     };
     Setup { nodes: 3, replication: 2, mode: MODES[0], fault: Fault::None, conditions, seed }
@@ -86,7 +86,7 @@ pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interv
     intervals
 }
 
-/// A figure per commit that is printed and compared.
+/// A figure that is printed for every interval, and compared between the first and the last.
 struct Column {
     name: &'static str,
     of: fn(&Interval) -> f64,
@@ -107,8 +107,8 @@ pub fn findings(intervals: &[Interval]) -> Vec<Finding> {
         .iter()
         .map(|Column { name, of }| {
             let (before, after) = (of(first), of(last));
-            let claim = format!("{name}: at most {:.0} % more in the last tenth than in the first", DRIFT * 100.0);
-            Finding { claim, found: format!("{before:.2} and {after:.2}"), holds: after <= before * (1.0 + DRIFT) }
+            let claim = format!("{name}: at most {:.0} % more in the last tenth than in the first", GROWTH_MAX * 100.0);
+            Finding { claim, found: format!("{before:.2} and {after:.2}"), holds: after <= before * (1.0 + GROWTH_MAX) }
         })
         .collect();
     let disk = ("disk", Some(first.disk), Some(last.disk), DISK_SLACK);
@@ -159,17 +159,17 @@ mod tests {
     use super::*;
 
     /// A run that is too short to check the 99th percentile, which in such a run depends on a few random delays.
-    fn short(snapshot_interval: u64) -> Vec<Interval> {
+    fn short_run(snapshot_interval: u64) -> Vec<Interval> {
         run(&setup(snapshot_interval, 1), 20_000, &Usage::default)
     }
 
     #[test]
     fn cost_per_commit_does_not_grow_with_snapshots() {
-        let intervals = short(100);
+        let intervals = short_run(100);
         let findings = findings(&intervals);
         let holds = |finding: &Finding| finding.holds || finding.claim.starts_with("p99");
         assert!(findings.iter().all(holds), "{}", text(&intervals, &findings));
-        assert_eq!(intervals, short(100), "it is a function of its setup");
+        assert_eq!(intervals, short_run(100), "the same setup gives the same result");
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn growth_without_snapshots_is_reported() {
-        let intervals = short(0);
+        let intervals = short_run(0);
         let findings = findings(&intervals);
         let fails = |name: &str| findings.iter().any(|finding| finding.claim.starts_with(name) && !finding.holds);
         assert!(fails("disk") && fails("every tenth"), "{}", text(&intervals, &findings));
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn growing_memory_is_reported() {
-        let mut intervals = short(100);
+        let mut intervals = short_run(100);
         for (nth, interval) in (0..).zip(&mut intervals) {
             interval.memory = Some(nth * MEMORY_SLACK / 8);
         }

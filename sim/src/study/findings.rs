@@ -29,8 +29,8 @@ pub struct Finding {
 pub fn findings(study: &Study) -> Vec<Finding> {
     let mut all = Vec::new();
     for mode in &study.plan.modes {
-        all.extend(smaller_is_better(study, *mode));
-        all.extend(growth(study, *mode));
+        all.extend(smallest_quorum_vs_majority(study, *mode));
+        all.extend(leader_traffic_growth(study, *mode));
     }
     all.extend(thrifty(study));
     all.extend(outages(study));
@@ -50,7 +50,7 @@ struct Ratio {
 }
 
 /// The smallest and the largest ratio as text.
-fn range(ratios: &[Ratio]) -> String {
+fn format_range(ratios: &[Ratio]) -> String {
     let least = ratios.iter().min_by(|a, b| a.value.total_cmp(&b.value)).expect("there are some");
     let most = ratios.iter().max_by(|a, b| a.value.total_cmp(&b.value)).expect("there are some");
     format!("{:.2} ({}) to {:.2} ({})", least.value, least.at, most.value, most.at)
@@ -73,7 +73,7 @@ fn compare(study: &Study, cells: impl Fn(u8) -> [Option<(u8, Mode)>; 2], of: fn(
 /// Compares the smallest phase 2 quorum with a majority, in one mode and for every cluster size. The smallest quorum
 /// must never be worse, and it must be better wherever it has fewer members to wait for. (In a cluster of three with
 /// majority quorums, a delegate only waits for the leader.)
-fn smaller_is_better(study: &Study, mode: Mode) -> Vec<Finding> {
+fn smallest_quorum_vs_majority(study: &Study, mode: Mode) -> Vec<Finding> {
     let cells = |nodes: u8| [Some((1, mode)), Some((Setup::majority(nodes), mode))];
     let throughput = compare(study, cells, Figures::throughput);
     let latency = compare(study, cells, |figures| figures.latency[0].0 as f64);
@@ -81,16 +81,16 @@ fn smaller_is_better(study: &Study, mode: Mode) -> Vec<Finding> {
         return Vec::new();
     }
     let name = mode.name;
-    let better = |ratio: f64, nodes: &Ratio| ratio > 1.0 + NOISE || mode.growth_max.is_some() && nodes.at == "n=3";
+    let better = |gain: f64, ratio: &Ratio| gain > 1.0 + NOISE || mode.growth_max.is_some() && ratio.at == "n=3";
     vec![
         Finding {
             claim: format!("{name}: Q2 = 1 commits more than a majority does, times"),
-            found: range(&throughput),
+            found: format_range(&throughput),
             holds: throughput.iter().all(|ratio| ratio.value > 1.0 - NOISE && better(ratio.value, ratio)),
         },
         Finding {
             claim: format!("{name}: at less latency (median), times"),
-            found: range(&latency),
+            found: format_range(&latency),
             holds: latency.iter().all(|ratio| ratio.value < 1.0 + NOISE && better(1.0 / ratio.value, ratio)),
         },
     ]
@@ -101,18 +101,18 @@ fn thrifty(study: &Study) -> Vec<Finding> {
     let cells =
         |nodes: u8| ["thrifty", "simple"].map(|name| mode(study, name).map(|mode| (Setup::majority(nodes), mode)));
     let throughput = compare(study, cells, Figures::throughput);
-    let leader = compare(study, cells, |figures| figures.per_commit(figures.leader_sent));
+    let leader_bytes = compare(study, cells, |figures| figures.per_commit(figures.leader_sent));
     let Some(largest) = throughput.last() else { return Vec::new() };
     vec![
         Finding {
             claim: "thrifty: bytes sent by the leader for each commit, compared with a broadcast, times".to_string(),
-            found: range(&leader),
-            holds: leader.iter().all(|ratio| ratio.value < 1.0 - NOISE),
+            found: format_range(&leader_bytes),
+            holds: leader_bytes.iter().all(|ratio| ratio.value < 1.0 - NOISE),
         },
         Finding {
             claim: "thrifty: a majority commits more than with a broadcast where the leader's uplink is full, times"
                 .to_string(),
-            found: range(&throughput),
+            found: format_range(&throughput),
             holds: largest.value > 1.0 + NOISE || !is_uplink_full(study),
         },
     ]
@@ -122,35 +122,35 @@ fn thrifty(study: &Study) -> Vec<Finding> {
 fn is_uplink_full(study: &Study) -> bool {
     let (Some(simple), Some(nodes)) = (mode(study, "simple"), study.plan.nodes.iter().max()) else { return false };
     let Some(figures) = study.cell(*nodes, Setup::majority(*nodes), simple) else { return false };
-    let sending = figures.leader_sent as f64 * 8.0 / study.plan.conditions.bits_per_second as f64;
-    sending > figures.measured.0 as f64 / 2e9
+    let sending_seconds = figures.leader_sent as f64 * 8.0 / study.plan.conditions.bits_per_second as f64;
+    sending_seconds > figures.measured.0 as f64 / 2e9
 }
 
 /// The growth of the leader's outgoing bytes from the smallest to the largest cluster, with majorities.
-fn growth(study: &Study, mode: Mode) -> Option<Finding> {
+fn leader_traffic_growth(study: &Study, mode: Mode) -> Option<Finding> {
     let (least, most) = (study.plan.nodes.iter().min()?, study.plan.nodes.iter().max()?);
     let sent = |nodes: u8| study.cell(nodes, Setup::majority(nodes), mode).map(|it| it.per_commit(it.leader_sent));
-    let grown = sent(*most)? / sent(*least)?;
-    let copies = f64::from(most - 1) / f64::from((*least).max(2) - 1);
+    let growth = sent(*most)? / sent(*least)?;
+    let peers_ratio = f64::from(most - 1) / f64::from((*least).max(2) - 1);
     let growth_max = mode.growth_max.filter(|_| least < most)?;
     Some(Finding {
         claim: format!(
             "{}: the bytes sent by the leader for each commit hardly grow with the cluster, times",
             mode.name
         ),
-        found: format!("{grown:.2} from n={least} to n={most}, where the others are {copies:.2} times as many"),
-        holds: grown < growth_max,
+        found: format!("{growth:.2} from n={least} to n={most}, where the others are {peers_ratio:.2} times as many"),
+        holds: growth < growth_max,
     })
 }
 
-/// Groups the outage runs by fault and cluster. Returns the first run of each group, with the longest time without
-/// answers in each of the group's runs. The times are in election timeouts, in ascending order.
+/// Groups the outage runs by fault and cluster. For each group, returns its first run and the gaps of all its runs in
+/// ascending order. A run's gap is its longest time without answers, measured in election timeouts.
 pub fn gaps_in_timeouts(study: &Study) -> Vec<(&Run, Vec<f64>)> {
     let mut groups: Vec<(&Run, Vec<f64>)> = Vec::new();
     for run in study.part(Part::Outages) {
         let gap = run.figures.gap.0 as f64 / run.setup.options().election_timeout.0 as f64;
-        let same = |first: &Run| Setup { seed: first.setup.seed, ..run.setup.clone() } == first.setup;
-        match groups.last_mut().filter(|(first, _)| same(first)) {
+        let same_group = |first: &Run| Setup { seed: first.setup.seed, ..run.setup.clone() } == first.setup;
+        match groups.last_mut().filter(|(first, _)| same_group(first)) {
             Some((_, gaps)) => gaps.push(gap),
             None => groups.push((run, vec![gap])),
         }
@@ -170,33 +170,33 @@ fn outages(study: &Study) -> Option<Finding> {
     let worst: Vec<Ratio> = gaps_in_timeouts(study).into_iter().map(worst).collect();
     (!worst.is_empty()).then(|| Finding {
         claim: format!("clients are answered again within {OUTAGE_MAX} election timeouts, worst of each outage"),
-        found: range(&worst),
+        found: format_range(&worst),
         holds: worst.iter().all(|ratio| ratio.value <= OUTAGE_MAX),
     })
 }
 
 fn followers(study: &Study) -> Vec<Finding> {
     let runs: Vec<&Run> = study.part(Part::Followers).collect();
-    let about = |fault: Fault| {
+    let finding_for = |fault: Fault| {
         let ratio = |runs: &[&Run]| {
             let healthy = runs[0].figures.latency[2].0 as f64;
-            let bad = runs.iter().find(|run| run.setup.fault == fault)?;
+            let faulty = runs.iter().find(|run| run.setup.fault == fault)?;
             // Clients connected to the slow member itself have to wait for it.
-            if bad.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
+            if faulty.setup.options().participant == Participant::Forward && fault == Fault::FollowerSlow {
                 return None;
             }
-            let Setup { replication, mode, .. } = &bad.setup;
+            let Setup { replication, mode, .. } = &faulty.setup;
             Some(Ratio {
-                value: bad.figures.latency[2].0 as f64 / healthy,
+                value: faulty.figures.latency[2].0 as f64 / healthy,
                 at: format!("Q2={replication}, {}", mode.name),
             })
         };
         let ratios: Vec<Ratio> = runs.chunks(3).filter_map(ratio).collect();
         (!ratios.is_empty()).then(|| Finding {
             claim: format!("{}: 99th percentile within {FOLLOWER_MAX} times the healthy one", fault.name()),
-            found: range(&ratios),
+            found: format_range(&ratios),
             holds: ratios.iter().all(|ratio| ratio.value <= FOLLOWER_MAX),
         })
     };
-    [Fault::FollowerDead, Fault::FollowerSlow].into_iter().filter_map(about).collect()
+    [Fault::FollowerDead, Fault::FollowerSlow].into_iter().filter_map(finding_for).collect()
 }

@@ -163,8 +163,7 @@ impl Meter {
     }
 }
 
-/// The smallest value that is greater than or equal to at least `percent` percent of the values; zero if there are no
-/// values.
+/// The nearest-rank percentile of sorted values; zero if there are no values.
 fn percentile(sorted: &[Span], percent: usize) -> Span {
     let rank = (sorted.len() * percent).div_ceil(100);
     sorted.get(rank.saturating_sub(1)).copied().unwrap_or(Span::ZERO)

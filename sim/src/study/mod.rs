@@ -3,7 +3,7 @@
 //! A study is a list of runs, each a pure function of its [`Setup`], and an evaluation of their figures. It answers
 //! three questions ([`Part`]): the cost of a commit for every cluster size, quorum size and mode; the time without
 //! answers after the leader fails completely or partly; and the effect of one dead or slow follower on the latency of
-//! all clients. The expected answers are written down as [`findings`], so a study can fail.
+//! all clients. The expected answers are checked in [`findings`], so a study can fail.
 //!
 //! | file | contents |
 //! | --- | --- |

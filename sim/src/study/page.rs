@@ -62,7 +62,7 @@ type Quantity = fn(&Figures) -> f64;
 /// Plots of the grid: by cluster size for majorities and for phase 2 quorums of two, and by quorum size in the largest
 /// cluster.
 fn plots(study: &Study) -> Vec<Plot> {
-    let Some(largest) = study.plan.nodes.iter().max().filter(|_| study.runs.iter().any(is_cell)) else {
+    let Some(largest) = study.plan.nodes.iter().max().filter(|_| study.runs.iter().any(is_grid_run)) else {
         return Vec::new();
     };
     let throughput: (&str, Quantity) = ("commits/s", Figures::throughput);
@@ -71,36 +71,36 @@ fn plots(study: &Study) -> Vec<Plot> {
     let busiest: (&str, Quantity) = ("bytes of the busiest member, per commit", |it| it.per_commit(it.busiest));
     let messages: (&str, Quantity) = ("messages between members, per commit", |it| it.per_commit(it.messages));
     let mut plots = Vec::new();
-    for (y_label, of) in [throughput, latency, leader, busiest, messages] {
-        plots.push(by_nodes(study, "a majority", Setup::majority, y_label, of));
+    for (y_label, value_of) in [throughput, latency, leader, busiest, messages] {
+        plots.push(by_nodes(study, "a majority", Setup::majority, y_label, value_of));
     }
-    for (y_label, of) in [throughput, latency, leader] {
-        plots.push(by_quorum(study, *largest, y_label, of));
+    for (y_label, value_of) in [throughput, latency, leader] {
+        plots.push(by_quorum(study, *largest, y_label, value_of));
     }
     plots.push(by_nodes(study, "Q2 = 2", |_| 2, throughput.0, throughput.1));
     plots
 }
 
-fn is_cell(run: &Run) -> bool {
+fn is_grid_run(run: &Run) -> bool {
     run.part == super::Part::Grid
 }
 
-fn by_nodes(study: &Study, what: &str, replication: fn(u8) -> u8, y_label: &str, of: Quantity) -> Plot {
+fn by_nodes(study: &Study, quorum_label: &str, replication: fn(u8) -> u8, y_label: &str, value_of: Quantity) -> Plot {
     let series = |mode: &Mode| {
-        let point = |nodes: &u8| Some((f64::from(*nodes), of(study.cell(*nodes, replication(*nodes), *mode)?)));
+        let point = |nodes: &u8| Some((f64::from(*nodes), value_of(study.cell(*nodes, replication(*nodes), *mode)?)));
         Series { name: mode.name.to_string(), points: study.plan.nodes.iter().filter_map(point).collect() }
     };
     Plot {
-        title: format!("{y_label}; {what} replicates"),
+        title: format!("{y_label}; {quorum_label} replicates"),
         x_label: "members".to_string(),
         y_label: y_label.to_string(),
         series: study.plan.modes.iter().map(series).collect(),
     }
 }
 
-fn by_quorum(study: &Study, nodes: u8, y_label: &str, of: Quantity) -> Plot {
+fn by_quorum(study: &Study, nodes: u8, y_label: &str, value_of: Quantity) -> Plot {
     let series = |mode: &Mode| {
-        let point = |replication: u8| Some((f64::from(replication), of(study.cell(nodes, replication, *mode)?)));
+        let point = |replication: u8| Some((f64::from(replication), value_of(study.cell(nodes, replication, *mode)?)));
         Series { name: mode.name.to_string(), points: (1..=Setup::majority(nodes)).filter_map(point).collect() }
     };
     Plot {

@@ -45,49 +45,49 @@ impl Plot {
 
     fn draw(&self, svg: &mut String) -> std::fmt::Result {
         let points = || self.series.iter().flat_map(|series| series.points.iter().copied());
-        let least = points().map(|(x, _)| x).fold(f64::INFINITY, f64::min);
-        let most = points().map(|(x, _)| x).fold(f64::NEG_INFINITY, f64::max);
-        let top = round_up(points().map(|(_, y)| y).fold(0.0, f64::max));
-        let reach = if most > least { most - least } else { 1.0 };
-        let x = |value: f64| LEFT + (value - least) / reach * (WIDTH - LEFT - RIGHT);
-        let y = |value: f64| HEIGHT - BOTTOM - value / top * (HEIGHT - TOP - BOTTOM);
-        let (floor, end) = (y(0.0), WIDTH - RIGHT);
+        let x_min = points().map(|(x, _)| x).fold(f64::INFINITY, f64::min);
+        let x_max = points().map(|(x, _)| x).fold(f64::NEG_INFINITY, f64::max);
+        let y_max = round_up(points().map(|(_, y)| y).fold(0.0, f64::max));
+        let x_range = if x_max > x_min { x_max - x_min } else { 1.0 };
+        let x = |value: f64| LEFT + (value - x_min) / x_range * (WIDTH - LEFT - RIGHT);
+        let y = |value: f64| HEIGHT - BOTTOM - value / y_max * (HEIGHT - TOP - BOTTOM);
+        let (baseline, right_edge) = (y(0.0), WIDTH - RIGHT);
 
         writeln!(svg, r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img" aria-label="{}">"#, escape(&self.title))?;
         writeln!(svg, r#"<text x="{LEFT}" y="16" class="title">{}</text>"#, escape(&self.title))?;
         for step in 0..=4 {
-            let value = top * f64::from(step) / 4.0;
+            let value = y_max * f64::from(step) / 4.0;
             let at = y(value);
-            writeln!(svg, r#"<line x1="{LEFT}" y1="{at:.1}" x2="{end}" y2="{at:.1}" class="grid"/>"#)?;
+            writeln!(svg, r#"<line x1="{LEFT}" y1="{at:.1}" x2="{right_edge}" y2="{at:.1}" class="grid"/>"#)?;
             writeln!(
                 svg,
                 r#"<text x="{:.1}" y="{:.1}" class="tick end">{}</text>"#,
                 LEFT - 5.0,
                 at + 4.0,
-                short(value)
+                format_tick(value)
             )?;
         }
-        let mut value = least;
-        while value <= most {
-            writeln!(svg, r#"<text x="{:.1}" y="{:.1}" class="tick mid">{value}</text>"#, x(value), floor + 15.0)?;
+        let mut value = x_min;
+        while value <= x_max {
+            writeln!(svg, r#"<text x="{:.1}" y="{:.1}" class="tick mid">{value}</text>"#, x(value), baseline + 15.0)?;
             value += 1.0;
         }
-        let middle = (LEFT + end) / 2.0;
+        let x_centre = (LEFT + right_edge) / 2.0;
         writeln!(
             svg,
-            r#"<text x="{middle}" y="{:.1}" class="tick mid">{}</text>"#,
+            r#"<text x="{x_centre}" y="{:.1}" class="tick mid">{}</text>"#,
             HEIGHT - 10.0,
             escape(&self.x_label)
         )?;
-        let half = (TOP + floor) / 2.0;
+        let y_centre = (TOP + baseline) / 2.0;
         let y_label = escape(&self.y_label);
-        writeln!(svg, r#"<text transform="translate(12 {half}) rotate(-90)" class="tick mid">{y_label}</text>"#)?;
+        writeln!(svg, r#"<text transform="translate(12 {y_centre}) rotate(-90)" class="tick mid">{y_label}</text>"#)?;
         for (series, (colour, dashes)) in self.series.iter().zip(STROKES.iter().cycle()) {
             let line: Vec<String> = series.points.iter().map(|(a, b)| format!("{:.1},{:.1}", x(*a), y(*b))).collect();
             let style = format!(r#"stroke="{colour}" stroke-dasharray="{dashes}""#);
             writeln!(svg, r#"<polyline points="{}" fill="none" stroke-width="2" {style}/>"#, line.join(" "))?;
             for (a, b) in &series.points {
-                let title = format!("{}: {a}, {}", escape(&series.name), short(*b));
+                let title = format!("{}: {a}, {}", escape(&series.name), format_tick(*b));
                 let (a, b) = (x(*a), y(*b));
                 writeln!(
                     svg,
@@ -109,7 +109,7 @@ impl Plot {
     }
 }
 
-/// The next larger round number, for the end of an axis.
+/// The smallest round number that is not below `value`, for the end of an axis.
 fn round_up(value: f64) -> f64 {
     if value <= 0.0 {
         return 1.0;
@@ -120,7 +120,7 @@ fn round_up(value: f64) -> f64 {
 }
 
 /// Formats a number with few enough digits for an axis.
-fn short(value: f64) -> String {
+fn format_tick(value: f64) -> String {
     match value {
         _ if value >= 100.0 || value.fract() == 0.0 => format!("{value:.0}"),
         _ if value >= 10.0 => format!("{value:.1}"),

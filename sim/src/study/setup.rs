@@ -88,11 +88,11 @@ pub enum Fault {
     FollowerSlow,
 }
 
-/// The factor by which a slow follower is slower.
+/// The slowdown factor of a slow follower.
 pub const SLOW: u64 = 10;
 
 impl Fault {
-    /// Faults that can cost the leader its leadership.
+    /// Faults that can depose the leader.
     pub const OUTAGES: [Fault; 8] = [
         Fault::LeaderKilled,
         Fault::LeaderSilent,
@@ -120,7 +120,7 @@ impl Fault {
         }
     }
 
-    /// Whether messages from one member to another are lost. Members are numbered starting with the leader.
+    /// Whether messages from one member to another are lost. Members are numbered from the leader, which is 0.
     pub fn cuts(self, from: u8, to: u8, nodes: u8) -> bool {
         let bridge = nodes / 2;
         match self {
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     /// Pairs of members that can communicate in both directions.
-    fn pairs(fault: Fault, nodes: u8) -> String {
+    fn connected_pairs(fault: Fault, nodes: u8) -> String {
         let letter = |position: u8| char::from(b"Labcdefgh"[usize::from(position)]);
         let mut text = String::new();
         for from in 0..nodes {
@@ -246,12 +246,12 @@ mod tests {
 
     #[test]
     fn partial_partitions_keep_the_expected_links() {
-        assert_eq!(pairs(Fault::None, 3), "La Lb ab");
-        assert_eq!(pairs(Fault::QuorumLost, 5), "La ab ac ad");
-        assert_eq!(pairs(Fault::Constrained, 5), "ab ac ad");
-        assert_eq!(pairs(Fault::Chained, 5), "La ab bc cd");
-        assert_eq!(pairs(Fault::Bridge, 5), "La Lb ab bc bd cd");
-        assert_eq!(pairs(Fault::LeaderMute, 3), "ab");
+        assert_eq!(connected_pairs(Fault::None, 3), "La Lb ab");
+        assert_eq!(connected_pairs(Fault::QuorumLost, 5), "La ab ac ad");
+        assert_eq!(connected_pairs(Fault::Constrained, 5), "ab ac ad");
+        assert_eq!(connected_pairs(Fault::Chained, 5), "La ab bc cd");
+        assert_eq!(connected_pairs(Fault::Bridge, 5), "La Lb ab bc bd cd");
+        assert_eq!(connected_pairs(Fault::LeaderMute, 3), "ab");
         assert!(Fault::LeaderDeaf.cuts(1, 0, 3) && !Fault::LeaderDeaf.cuts(0, 1, 3));
     }
 }

@@ -64,18 +64,18 @@ pub fn text(study: &Study, findings: &[Finding]) -> String {
 
 /// The shared conditions of all runs, as a sentence.
 pub fn conditions(study: &Study) -> String {
-    let at = &study.plan.conditions;
+    let conditions = &study.plan.conditions;
     format!(
         "Each machine has an uplink and a downlink of {} kbit/s to a switch {} away, shared by all it talks to; \
          a disk operation takes about {}; {} clients, each waiting for one put of {} bytes at a time; at most {} a \
          batch; measured for {} of virtual time; seed {}.",
-        at.bits_per_second / 1000,
-        at.hop,
-        at.sync,
-        at.outstanding,
-        at.payload,
-        at.batch,
-        at.measured,
+        conditions.bits_per_second / 1000,
+        conditions.hop,
+        conditions.sync,
+        conditions.outstanding,
+        conditions.payload,
+        conditions.batch,
+        conditions.measured,
         study.plan.seed
     )
 }
@@ -119,8 +119,8 @@ fn grid(study: &Study) -> Table {
 }
 
 fn cluster_cells(setup: &Setup) -> [String; 4] {
-    let recovery = setup.nodes + 1 - setup.replication;
-    [setup.nodes.to_string(), setup.replication.to_string(), recovery.to_string(), setup.mode.name.to_string()]
+    let q1 = setup.nodes + 1 - setup.replication;
+    [setup.nodes.to_string(), setup.replication.to_string(), q1.to_string(), setup.mode.name.to_string()]
 }
 
 fn outages(study: &Study) -> Table {
@@ -171,10 +171,10 @@ pub fn csv(study: &Study) -> String {
          busiest_bytes,leader_out_bytes,syncs,longest_gap_ns,failed,elections\n",
     );
     for Run { part, setup, figures } in &study.runs {
-        let [nodes, replication, recovery, mode] = cluster_cells(setup);
+        let [nodes, replication, q1, mode] = cluster_cells(setup);
         let [p50, p90, p99] = figures.latency.map(|latency| latency.0);
         text += &format!(
-            "{},{nodes},{replication},{recovery},{mode},\"{}\",{},{},{},{:.3},{p50},{p90},{p99},{},{},{},{},{},{},{}\n",
+            "{},{nodes},{replication},{q1},{mode},\"{}\",{},{},{},{:.3},{p50},{p90},{p99},{},{},{},{},{},{},{}\n",
             part.name(),
             setup.fault.name(),
             setup.seed,

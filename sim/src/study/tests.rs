@@ -7,7 +7,7 @@ use super::{
 };
 use iosdb_core::Span;
 
-fn small(parts: &[Part], nodes: &[u8]) -> Plan {
+fn small_plan(parts: &[Part], nodes: &[u8]) -> Plan {
     Plan {
         parts: parts.to_vec(),
         nodes: nodes.to_vec(),
@@ -20,7 +20,7 @@ fn small(parts: &[Part], nodes: &[u8]) -> Plan {
 
 #[test]
 fn study_depends_on_seed_but_not_on_thread_count() {
-    let plan = small(&[Part::Grid], &[3]);
+    let plan = small_plan(&[Part::Grid], &[3]);
     let one = plan.clone().run(1, &|| {});
     assert_eq!(one, plan.clone().run(3, &|| {}));
     assert_ne!(one.digest(), Plan { seed: 8, ..plan }.run(1, &|| {}).digest());
@@ -28,7 +28,7 @@ fn study_depends_on_seed_but_not_on_thread_count() {
 
 #[test]
 fn results_match_published_quorum_thrifty_and_delegation_claims() {
-    let study = small(&[Part::Grid], &[3, 5, 9]).run(2, &|| {});
+    let study = small_plan(&[Part::Grid], &[3, 5, 9]).run(2, &|| {});
     let majority = |nodes, mode| study.cell(nodes, Setup::majority(nodes), mode).unwrap();
     for mode in MODES {
         let (one, three) = (study.cell(5, 1, mode).unwrap(), majority(5, mode));
@@ -36,19 +36,19 @@ fn results_match_published_quorum_thrifty_and_delegation_claims() {
         assert!(one.latency[0] < three.latency[0], "{}", mode.name);
     }
     let [simple, thrifty, delegated] = [MODES[0], MODES[1], MODES[2]];
-    let round_trips = table::millis(majority(5, simple).latency[0]);
-    assert!((40.0..60.0).contains(&round_trips), "two round trips and some sending, not {round_trips} ms");
+    let median_ms = table::millis(majority(5, simple).latency[0]);
+    assert!((40.0..60.0).contains(&median_ms), "two round trips plus transmission time, not {median_ms} ms");
     let out = |nodes, mode| majority(nodes, mode).per_commit(majority(nodes, mode).leader_sent);
     assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(5, simple)), "four copies of the value, not {}", out(5, simple));
-    assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(9, thrifty)), "four, not {}", out(9, thrifty));
+    assert!((4.0 * 464.0..5.0 * 600.0).contains(&out(9, thrifty)), "four copies, not {}", out(9, thrifty));
     assert!(majority(9, thrifty).throughput() > majority(9, simple).throughput());
-    assert!((464.0..2.0 * 464.0).contains(&out(9, delegated)), "one, not {}", out(9, delegated));
+    assert!((464.0..2.0 * 464.0).contains(&out(9, delegated)), "one copy, not {}", out(9, delegated));
     assert!(findings(&study).iter().all(|finding| finding.holds), "{:?}", findings(&study));
 }
 
 #[test]
 fn failed_claim_is_reported() {
-    let mut study = small(&[Part::Grid], &[3]).run(2, &|| {});
+    let mut study = small_plan(&[Part::Grid], &[3]).run(2, &|| {});
     study.runs.iter_mut().for_each(|run| run.figures.commits = 5);
     let findings: Vec<Finding> = findings(&study);
     assert!(!findings[0].holds, "{findings:?}");
@@ -61,17 +61,17 @@ fn clients_are_answered_again_after_the_leader_is_lost() {
     let plan = Plan {
         modes: vec![MODES[0]],
         conditions: Conditions { measured: Span::secs(5), ..Conditions::default() },
-        ..small(&[Part::Outages, Part::Followers], &[])
+        ..small_plan(&[Part::Outages, Part::Followers], &[])
     };
     let study = plan.run(2, &|| {});
-    let dead = |run: &&Run| matches!(run.setup.fault, Fault::LeaderKilled | Fault::LeaderMute);
-    assert!(study.part(Part::Outages).filter(dead).all(|run| run.figures.elections > 0), "somebody else leads");
+    let leader_lost = |run: &&Run| matches!(run.setup.fault, Fault::LeaderKilled | Fault::LeaderMute);
+    assert!(study.part(Part::Outages).filter(leader_lost).all(|run| run.figures.elections > 0), "no new leader");
     assert!(findings(&study).iter().all(|finding| finding.holds), "{:?}", findings(&study));
 }
 
 #[test]
 fn text_csv_and_html_contain_every_run() {
-    let study = small(&[Part::Grid, Part::Followers], &[3, 4]).run(2, &|| {});
+    let study = small_plan(&[Part::Grid, Part::Followers], &[3, 4]).run(2, &|| {});
     let findings = findings(&study);
     let text = table::text(&study, &findings);
     assert!(text.contains("commits/s") && text.contains("healthy") && text.contains("digest"), "{text}");

@@ -23,14 +23,14 @@ pub const LARGE_VALUE_SIZE: usize = 512 << 10;
 const READS_PER_BURST: usize = 200;
 /// The preface of an HTTP/2 connection, and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// Bytes of the preface that a client sends if it stops during the handshake.
+/// Number of preface bytes that a client sends before it stalls in the handshake.
 const PARTIAL_PREFACE_LEN: usize = 20;
 /// Bytes that a `garbage` connection sends at a time.
 const GARBAGE_SIZE: usize = 4096;
 /// Timeout for connecting, and for the first answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each active connection sends once per this many ticks.
-const TICKS: usize = 1000;
+/// Each active connection gets one turn per this many ticks.
+const TICKS_PER_TURN: usize = 1000;
 const TICK: Duration = Duration::from_millis(1);
 
 /// The number of connections of each kind.
@@ -68,7 +68,7 @@ pub struct AbuseStats {
     pub garbage_closed: usize,
     /// The number of times that an etcd connection was closed after sending garbage.
     pub etcd_garbage_closed: usize,
-    /// The number of times that a client of etcd was closed because it did not complete its handshake.
+    /// The number of times that an etcd connection was closed because it did not complete its handshake.
     pub handshakes_closed: usize,
 }
 
@@ -110,10 +110,10 @@ impl AbusiveClients {
     }
 }
 
-/// The connections that send garbage, stop during a handshake, or never read.
+/// The connections that send garbage, stall in a handshake, or never read.
 struct ActiveClients {
     targets: Targets,
-    /// First the `garbage` connections, then the `deaf` ones, then clients of etcd. `None` if not connected.
+    /// First the `garbage` connections, then the `deaf` ones, then the etcd ones. `None` if not connected.
     sockets: Vec<Option<TcpStream>>,
     counts: ClientCounts,
     payloads: [Vec<u8>; 4],
@@ -148,7 +148,7 @@ impl ActiveClients {
 
     fn run(mut self, stopped: &Receiver<()>) -> AbuseStats {
         for tick in 0.. {
-            (tick % TICKS..self.sockets.len()).step_by(TICKS).for_each(|number| self.act(number));
+            (tick % TICKS_PER_TURN..self.sockets.len()).step_by(TICKS_PER_TURN).for_each(|number| self.act(number));
             if stopped.recv_timeout(TICK) != Err(RecvTimeoutError::Timeout) {
                 break;
             }
@@ -180,17 +180,17 @@ impl ActiveClients {
     /// Runs one turn of an etcd client: it sends once per connection, and reconnects if the member has closed it.
     fn act_as_etcd(&mut self, number: usize) {
         let AbuseStats { etcd_garbage_closed, handshakes_closed, .. } = &mut self.observed;
-        // A client that never reads does not notice the close.
-        let (bytes, closed) = match number % 3 {
+        // A client that never reads cannot tell that its connection was closed.
+        let (bytes, close_count) = match number % 3 {
             0 => (&self.payloads[0][..], Some(etcd_garbage_closed)),
             1 => (&HTTP2_PREFACE[..PARTIAL_PREFACE_LEN], Some(handshakes_closed)),
             _ => (&self.range_request[..], None),
         };
         let slot = &mut self.sockets[self.counts.garbage + self.counts.deaf + number];
-        if let Some(closed) = closed
+        if let Some(close_count) = close_count
             && slot.take_if(|socket| !is_open(socket)).is_some()
         {
-            *closed += 1;
+            *close_count += 1;
         }
         if slot.is_none() {
             let socket = connect(self.targets.etcd).ok();
@@ -206,7 +206,7 @@ fn range_request() -> Vec<u8> {
         let length = payload.len() as u8;
         [&[0, 0, length, kind, flags, 0, 0, 0, 1][..], payload].concat()
     };
-    // HPACK's static table has `:method POST` and `:scheme http`. For path and authority, it has only the names.
+    // HPACK's static table has `:method POST` and `:scheme http`. For path and authority, only the names are indexed.
     let headers = [&[0x83, 0x86, 0x04, PATH.len() as u8][..], PATH.as_bytes(), b"\x41\x01h"].concat();
     let range = [&[10, LARGE_KEY.len() as u8][..], LARGE_KEY].concat();
     let message = [&[0, 0, 0, 0, range.len() as u8][..], &range].concat();

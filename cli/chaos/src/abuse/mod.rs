@@ -1,9 +1,10 @@
 //! `ios-chaos abuse`: measures the slowdown of ordinary clients while many badly behaved clients connect to the leader.
 //!
 //! An open-loop load measures latency alternately without and with the abusive clients, so that other load on the
-//! machine affects both measurements alike. The benchmark passes under three conditions. The 99th percentile does not
-//! grow too much, judged by the median of all turns. Idle connections stay open, and connections that send garbage are
-//! closed. The memory of the member grows by no more than [`ClientLimits::cost`].
+//! machine affects both measurements alike. The benchmark passes if all of the following hold:
+//! - The 99th percentile does not grow too much, judged by the median of all turns.
+//! - Idle connections stay open, and connections that send garbage are closed.
+//! - The member's memory grows by no more than [`ClientLimits::cost`].
 
 mod clients;
 
@@ -39,10 +40,10 @@ const STATUS_TIMEOUT: Span = Span::millis(500);
 /// Timeout for a new cluster to elect its first leader.
 const BOOTSTRAP_TIMEOUT: Span = Span::secs(30);
 /// Bytes of memory that a member may need for one etcd client connection, excluding unread replies.
-const ETCD_BYTES: usize = 64 << 10;
+const ETCD_CONNECTION_BYTES: usize = 64 << 10;
 /// Bytes of memory for a reply that is never read. This exceeds the value's size, because the allocator rounds up and
 /// part of the reply also waits to be written to the socket.
-const UNREAD_BYTES: usize = LARGE_VALUE_SIZE + LARGE_VALUE_SIZE / 2;
+const UNREAD_REPLY_BYTES: usize = LARGE_VALUE_SIZE + LARGE_VALUE_SIZE / 2;
 const WARM_UP: Span = Span::millis(500);
 
 #[derive(Args, Clone, Debug)]
@@ -91,10 +92,10 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
         deaf: bench.deaf as usize,
         etcd: if is_local { bench.etcd as usize } else { 0 },
     };
-    let wanted = (counts.all() + OTHER_FILES) as u64;
-    if let Some(highest) = raise_file_limit(wanted).filter(|highest| *highest < wanted) {
+    let needed = (counts.all() + OTHER_FILES) as u64;
+    if let Some(limit) = raise_file_limit(needed).filter(|limit| *limit < needed) {
         let message = format!(
-            "{} connections need {wanted} open files, but the system allows {highest}: use fewer connections, or raise \
+            "{} connections need {needed} open files, but the system allows {limit}: use fewer connections, or raise \
              the hard limit (ulimit -Hn)",
             counts.all()
         );
@@ -103,18 +104,18 @@ pub fn abuse(global: &Global, bench: &BenchAbuse) -> Result<Exit, CommandError> 
     if !is_local {
         let endpoints = connection::endpoints(global)?;
         connection::check_ports(&endpoints)?;
-        return on_cluster(global, bench, counts, &endpoints, &[], || Ok(()));
+        return run_on_cluster(global, bench, counts, &endpoints, &[], || Ok(()));
     }
     let directory = TempDir::create(&bench.data)?;
     let addresses = Addresses::free(bench.nodes)?;
     let mut cluster = local::start(&addresses, Persistence::default(), &directory)?;
     let etcd: Vec<String> = addresses.iter().map(|member| member.etcd.to_string()).collect();
-    on_cluster(global, bench, counts, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
+    run_on_cluster(global, bench, counts, &cluster.endpoints(), &etcd, || Ok(cluster.check()?))
 }
 
 /// Runs the benchmark on a running cluster. `etcd` lists the members' etcd addresses in the order of `endpoints`, or is
 /// empty. `check` fails if a member of a temporary cluster has exited.
-fn on_cluster(
+fn run_on_cluster(
     global: &Global,
     bench: &BenchAbuse,
     counts: ClientCounts,
@@ -123,7 +124,7 @@ fn on_cluster(
     mut check: impl FnMut() -> Result<(), CommandError>,
 ) -> Result<Exit, CommandError> {
     let global = Global { endpoints: endpoints.to_vec(), ..global.clone() };
-    write_large(&global).or_else(|error| check().and(Err(error)))?;
+    write_large_value(&global).or_else(|error| check().and(Err(error)))?;
     let client = leader(endpoints)?;
     let position = endpoints.iter().position(|endpoint| *endpoint == client.to_string());
     let etcd = position.and_then(|position| etcd.get(position)).map_or(Ok(client), |address| resolve(address))?;
@@ -152,7 +153,7 @@ fn on_cluster(
 }
 
 /// Waits for a leader and writes the large value that `deaf` connections request.
-fn write_large(global: &Global) -> Result<(), CommandError> {
+fn write_large_value(global: &Global) -> Result<(), CommandError> {
     let put = encode(&[Operation::put(LARGE_KEY, &vec![b'x'; LARGE_VALUE_SIZE])]).expect("it is within the limits");
     let mut connection =
         Connection::open(&Global { timeout: global.timeout.max(BOOTSTRAP_TIMEOUT), ..global.clone() })?;
@@ -165,11 +166,11 @@ fn leader(endpoints: &[String]) -> Result<SocketAddr, CommandError> {
     let addresses: Vec<SocketAddr> = endpoints.iter().map(|text| resolve(text)).collect::<Result<_, _>>()?;
     let cluster = find_cluster(endpoints, STATUS_TIMEOUT.times(endpoints.len() as u64));
     let cluster = cluster.map_err(|why| CommandError::new(Exit::Unreachable, why.to_string()))?;
-    let leads = |address: &SocketAddr| {
+    let is_leader = |address: &SocketAddr| {
         let status = ask_status(*address, STATUS_TIMEOUT);
         status.is_ok_and(|status| status.leader == Some(status.node) && status.cluster == Some(cluster))
     };
-    let leader = addresses.into_iter().find(leads);
+    let leader = addresses.into_iter().find(is_leader);
     leader.ok_or_else(|| {
         CommandError::new(Exit::Unreachable, "no endpoint belongs to the leader; name the endpoints of all members")
     })
@@ -221,8 +222,8 @@ impl AbuseReport {
 
     fn memory_limit(&self) -> u64 {
         let ClientCounts { idle, garbage, deaf, etcd } = self.counts;
-        let by_etcd = etcd * ETCD_BYTES + etcd.div_ceil(3) * UNREAD_BYTES;
-        (ClientLimits::default().cost(idle, garbage, deaf) + by_etcd) as u64
+        let etcd_bytes = etcd * ETCD_CONNECTION_BYTES + etcd.div_ceil(3) * UNREAD_REPLY_BYTES;
+        (ClientLimits::default().cost(idle, garbage, deaf) + etcd_bytes) as u64
     }
 
     fn observed(&self) -> AbuseStats {

@@ -1,4 +1,4 @@
-//! Tests in which each rule is broken.
+//! Tests that a violation of each rule is detected.
 
 use super::*;
 use iosdb_client::Value;
@@ -47,18 +47,18 @@ fn write_with_stale_fencing_token_is_detected() {
 
 #[test]
 fn overlapping_holders_are_detected_unless_a_clock_jumped() {
-    let turn = |token, from, until| LockHold { token: Revision(token), from: at(from), until: at(until) };
+    let hold = |token, from, until| LockHold { token: Revision(token), from: at(from), until: at(until) };
     let check = |lock_holds: &[LockHold], faults: &[FaultWindow]| {
         ClaimRecords { lock_holds: lock_holds.to_vec(), ..ClaimRecords::default() }
             .check(&WatchedChanges::default(), faults)
     };
-    assert_eq!(check(&[turn(7, 30, 40), turn(5, 10, 30)], &[]), Ok(()));
-    let overlapping = [turn(5, 10, 31), turn(7, 30, 40)];
+    assert_eq!(check(&[hold(7, 30, 40), hold(5, 10, 30)], &[]), Ok(()));
+    let overlapping = [hold(5, 10, 31), hold(7, 30, 40)];
     assert!(check(&overlapping, &[]).unwrap_err().contains("the token 7 was held 1ms before"));
     assert!(check(&overlapping, &[clock_fault(41, 50)]).is_err());
     assert_eq!(check(&overlapping, &[clock_fault(5, 11)]), Ok(()));
-    assert!(check(&[turn(5, 10, 20), turn(5, 30, 40)], &[]).unwrap_err().contains("two clients"));
-    assert!(check(&[turn(5, 30, 40), turn(7, 10, 20)], &[]).is_err(), "a later holder has a lower token");
+    assert!(check(&[hold(5, 10, 20), hold(5, 30, 40)], &[]).unwrap_err().contains("two clients"));
+    assert!(check(&[hold(5, 30, 40), hold(7, 10, 20)], &[]).is_err(), "a later holder has a lower token");
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn early_late_partial_or_missing_lease_expiry_is_detected() {
         revoked: revoked.map(at),
         found_expired: None,
     };
-    let check = |lease: LeaseUse, ends: [u64; 2], faults: &[FaultWindow]| {
-        let seen = seen(vec![delete(ends[0], "lease/a"), delete(ends[1], "lease/b")]);
+    let check = |lease: LeaseUse, deleted_at: [u64; 2], faults: &[FaultWindow]| {
+        let seen = seen(vec![delete(deleted_at[0], "lease/a"), delete(deleted_at[1], "lease/b")]);
         ClaimRecords { leases: vec![lease], ..ClaimRecords::default() }.check(&seen, faults)
     };
     // Revision 50 arrives after 5 seconds.
@@ -86,6 +86,6 @@ fn early_late_partial_or_missing_lease_expiry_is_detected() {
     let outage = FaultWindow { from: at(4100), until: at(9100), is_clock_fault: false };
     assert_eq!(check(lease(4000, 4010, None), [200, 200], &[outage]), Ok(()));
     assert_eq!(check(LeaseUse { last: None, ..lease(4000, 4010, None) }, [200, 200], &[]), Ok(()));
-    let never = ClaimRecords { leases: vec![lease(4000, 4010, None)], ..ClaimRecords::default() };
-    assert!(never.check(&WatchedChanges::default(), &[]).unwrap_err().contains("never ended"));
+    let never_ended = ClaimRecords { leases: vec![lease(4000, 4010, None)], ..ClaimRecords::default() };
+    assert!(never_ended.check(&WatchedChanges::default(), &[]).unwrap_err().contains("never ended"));
 }

@@ -6,8 +6,8 @@ use iosdb::exit::{CommandError, Exit};
 use iosdb_harness::LocalCluster;
 use std::path::Path;
 
-/// Disables snapshots. A snapshot would use half of a slow disk for several steps, which would make the steps
-/// incomparable.
+/// Disables snapshots. A snapshot would use half of a slow disk's throughput for several steps, so the steps
+/// could not be compared.
 const SETTINGS: &str = "[node]\nsnapshot_interval = 0\nsnapshot_growth = 0\n";
 
 /// The members are killed when this value is dropped.

@@ -65,7 +65,7 @@ impl Writers {
         }
     }
 
-    /// Offers `rate` writes per second, whatever their outcomes. Queues may grow until the first timeouts, so the
+    /// Offers `rate` writes per second, regardless of their outcomes. Queues may grow until the first timeouts, so the
     /// measurement begins only after one `timeout`.
     pub fn offer(&mut self, rate: u64, window: Span, timeout: Span) -> Result<Measurement, CommandError> {
         let schedule = Schedule::Open { begin: self.driver.now(), rate, next: 0, free: u32::MAX };
@@ -85,8 +85,8 @@ impl Writers {
         span: Span,
         timeout: Span,
     ) -> Result<Measurement, CommandError> {
-        let since = self.driver.now() + warm_up;
-        let window = since..since + span;
+        let window_start = self.driver.now() + warm_up;
+        let window = window_start..window_start + span;
         let mut measured = Measurement { window: span, ..Measurement::new(0) };
         let mut pending: BTreeMap<OperationId, (u64, Time)> = BTreeMap::new();
         let next_due = |schedule: &Schedule| schedule.next_due().filter(|due| *due < window.end);
@@ -126,10 +126,10 @@ impl Outcomes {
 
     fn audit(&self, keys: &[Vec<u8>]) -> Audit {
         let keys: BTreeSet<&Vec<u8>> = keys.iter().collect();
-        let existing = |numbers: &[u64]| numbers.iter().filter(|number| keys.contains(&key(**number))).count();
+        let count_existing = |numbers: &[u64]| numbers.iter().filter(|number| keys.contains(&key(**number))).count();
         Audit {
-            not_done_but_written: existing(&self.not_done),
-            done_but_missing: self.done.len() - existing(&self.done),
+            not_done_but_written: count_existing(&self.not_done),
+            done_but_missing: self.done.len() - count_existing(&self.done),
             refused_but_unknown: self.refused_but_unknown,
         }
     }

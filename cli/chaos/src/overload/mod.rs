@@ -93,18 +93,18 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluste
     let endpoints = cluster.endpoints();
     let store = |timeout| Store::new(&endpoints, timeout).map_err(|error| CommandError::system("make a client", error));
     let (reader, refresher) = (store(ANSWER_TIMEOUT)?, store(LEASE_TTL)?);
-    reader.put(b"begin", b"").map_err(unanswered)?;
+    reader.put(b"begin", b"").map_err(no_answer_error)?;
     let mut writers = Writers::new(&endpoints, client_options(global), bench.value_size as usize)?;
     let window = Span::secs(bench.seconds.into());
     cluster.limit(Some(bench.mbits * 1_000_000 / 8))?;
     let capacity = writers.capacity(window)?;
     cluster.check_limit()?;
-    let lease = refresher.grant(LEASE_TTL).map_err(unanswered)?;
+    let lease = refresher.grant(LEASE_TTL).map_err(no_answer_error)?;
     let mut steps = Vec::new();
     for load in LOADS {
         let offered = (load * capacity).ceil() as u64;
         notice(format_args!("{load} times the capacity: {offered} writes per second"));
-        let before = cluster.round();
+        let round_before = cluster.round();
         let (stop, stopped) = channel();
         let (written, refreshes) = std::thread::scope(|scope| {
             let refresher = &refresher;
@@ -115,15 +115,15 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluste
         });
         cluster.check()?;
         // A leader that has stepped down counts as an election, even if no candidate has begun a round yet.
-        let elections = cluster.round().saturating_sub(before).max(u64::from(!cluster.has_leader()));
+        let elections = cluster.round().saturating_sub(round_before).max(u64::from(!cluster.has_leader()));
         steps.push(Step { load, offered, writes: written?, refreshes, elections });
     }
     cluster.limit(None)?;
     // Writes that are still queued take effect before this put.
-    reader.put(b"end", b"").map_err(unanswered)?;
-    let audit = writers.audit(&reader.range(load::PREFIX).keys().map_err(unanswered)?);
-    let limited = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };
-    let setup = format!("{limited} of {} Mbit/s, values of {} bytes", bench.mbits, bench.value_size);
+    reader.put(b"end", b"").map_err(no_answer_error)?;
+    let audit = writers.audit(&reader.range(load::PREFIX).keys().map_err(no_answer_error)?);
+    let resource = if bench.bottleneck == Bottleneck::Link { "links" } else { "disks" };
+    let setup = format!("{resource} of {} Mbit/s, values of {} bytes", bench.mbits, bench.value_size);
     Ok(Report { setup: format!("{setup}, timeout {}", global.timeout), capacity, steps, audit })
 }
 
@@ -131,13 +131,13 @@ fn measure(global: &Global, bench: &BenchOverload, cluster: &mut ThrottledCluste
 fn refresh(store: &Store, lease: LeaseId, stopped: &Receiver<()>) -> Refreshes {
     let (mut refreshes, mut clock) = (Refreshes::default(), Clock::default());
     while stopped.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let begun = clock.now();
+        let started_at = clock.now();
         refreshes.failed += u64::from(!matches!(store.refresh(lease), Ok(true)));
-        refreshes.slowest = refreshes.slowest.max(clock.now().since(begun));
+        refreshes.slowest = refreshes.slowest.max(clock.now().since(started_at));
     }
     refreshes
 }
 
-fn unanswered(error: StoreError) -> CommandError {
+fn no_answer_error(error: StoreError) -> CommandError {
     CommandError::new(Exit::Error, format!("the cluster does not answer without load: {error}"))
 }

@@ -7,7 +7,7 @@ use std::error::Error;
 
 const SIZE: (u32, u32) = (960, 420);
 const FONT: &str = "sans-serif";
-/// Colours that people with a colour deficiency can tell apart (Okabe and Ito).
+/// Colours that people with colour blindness can tell apart (Okabe and Ito).
 const COLOURS: [RGBColor; 3] = [RGBColor(0, 114, 178), RGBColor(230, 159, 0), RGBColor(0, 158, 115)];
 
 /// A line of the plot: its name, and its (load, value) points.
@@ -38,15 +38,15 @@ pub fn draw(report: &Report) -> Result<String, Box<dyn Error>> {
 
 fn chart(area: &DrawingArea<SVGBackend<'_>, Shift>, unit: &str, lines: &[Line]) -> Result<(), Box<dyn Error>> {
     let points = lines.iter().flat_map(|(_, points)| points);
-    let (right, top) = points.fold((1.0, 1.0), |(right, top), (x, y)| (x.max(right), y.max(top)));
+    let (x_max, y_max) = points.fold((1.0, 1.0), |(x_max, y_max), (x, y)| (x.max(x_max), y.max(y_max)));
     let mut builder = ChartBuilder::on(area);
     builder.margin(16).x_label_area_size(44).y_label_area_size(64);
     // The space above the lines is for the legend.
-    let mut chart = builder.build_cartesian_2d(0.0..right, 0.0..top * 1.4)?;
-    let whole = |value: &f64| format!("{value:.0}");
+    let mut chart = builder.build_cartesian_2d(0.0..x_max, 0.0..y_max * 1.4)?;
+    let format_integer = |value: &f64| format!("{value:.0}");
     let mut mesh = chart.configure_mesh();
     mesh.max_light_lines(0).bold_line_style(BLACK.mix(0.1)).label_style((FONT, 16));
-    mesh.x_label_formatter(&whole).y_label_formatter(&whole);
+    mesh.x_label_formatter(&format_integer).y_label_formatter(&format_integer);
     mesh.x_desc("offered load, in multiples of the capacity").y_desc(unit).draw()?;
     for ((name, points), colour) in lines.iter().zip(COLOURS) {
         let style = colour.filled().stroke_width(2);

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// The minimum goodput at the highest load, as a fraction of the best step's goodput.
 const GOODPUT_MIN: f64 = 0.8;
 const REFRESH_MAX: Span = Span::secs(1);
-/// The largest share of a step's writes with an unknown outcome. Excess writes must be refused, not left to time out.
+/// The maximum share of a step's writes with an unknown outcome. Excess writes must be refused, not left to time out.
 const UNKNOWN_MAX: f64 = 0.05;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,13 +92,14 @@ impl Report {
     /// A sentence for each rule that the cluster broke.
     pub fn violations(&self) -> Vec<&'static str> {
         let all = |holds: fn(&Step) -> bool| self.steps.iter().all(holds);
-        let few_unknown = |step: &Step| step.writes.unknown.count as f64 <= UNKNOWN_MAX * step.writes.finished() as f64;
+        let has_few_unknown =
+            |step: &Step| step.writes.unknown.count as f64 <= UNKNOWN_MAX * step.writes.finished() as f64;
         let rules = [
             (self.goodput_share() >= GOODPUT_MIN, "goodput fell at the highest load"),
             (all(|step| step.refreshes.slowest < REFRESH_MAX), "a refresh of the lease took a second or more"),
             (all(|step| step.refreshes.failed == 0), "a refresh of the lease failed"),
             (all(|step| step.elections == 0), "the load caused an election"),
-            (all(few_unknown), "too many writes have an unknown outcome"),
+            (all(has_few_unknown), "too many writes have an unknown outcome"),
             (self.audit.refused_but_unknown == 0, "a write that was refused at its first attempt counts as unknown"),
             (self.audit.not_done_but_written == 0, "a write that was reported as not done took effect"),
             (self.audit.done_but_missing == 0, "a write that was reported as done is missing"),

@@ -16,12 +16,12 @@ fn report_measures_the_slowdown_by_abusive_clients() {
     command.args(["--rate", "200", "--at-most", "1000", "--timeout", "20s", "-o", "json", "--data"]).arg(root.path());
     let output = command.output().unwrap();
     assert_success(&output);
-    let found: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!((&found["idle_held"], &found["violations"]), (&300.into(), &Value::Array(Vec::new())), "{found}");
-    let number = |name: &str| found[name].as_u64().unwrap();
-    assert!(number("garbage_closed") >= 10 && number("etcd_garbage_closed") >= 10, "{found}");
-    assert!((1..number("memory_bytes_at_most")).contains(&number("memory_bytes")), "{found}");
-    assert!(found["turns"][0]["with"]["count"].as_u64() > Some(500), "{found}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((&report["idle_held"], &report["violations"]), (&300.into(), &Value::Array(Vec::new())), "{report}");
+    let number = |name: &str| report[name].as_u64().unwrap();
+    assert!(number("garbage_closed") >= 10 && number("etcd_garbage_closed") >= 10, "{report}");
+    assert!((1..number("memory_bytes_at_most")).contains(&number("memory_bytes")), "{report}");
+    assert!(report["turns"][0]["with"]["count"].as_u64() > Some(500), "{report}");
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0, "nothing is left behind");
 
     // A slowdown above the limit is an error with its own exit code.

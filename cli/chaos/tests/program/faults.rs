@@ -1,4 +1,4 @@
-//! `ios-chaos`: a short run with four faults, and its errors for wrong arguments.
+//! `ios-chaos`: a short run with four faults, and its errors for invalid arguments.
 
 use crate::{assert_success, ios_chaos, report};
 use iosdb_checker::{
@@ -37,18 +37,18 @@ fn a_short_run_injects_four_faults_and_checks_the_history() {
     let text = fs::read_to_string(root.path().join("history.jsonl")).unwrap();
     let history: History = text.parse().unwrap();
     assert!(check(&history).is_ok() && history.operations().len() as u64 >= done);
-    let swapped = history.operations().iter().position(|operation| {
+    let first_write = history.operations().iter().position(|operation| {
         let Outcome::Done { answers, .. } = &operation.outcome else { return false };
         answers.iter().any(|answer| matches!(answer, iosdb_checker::history::Answer::Written { .. }))
     });
-    let id = format!("\"id\":{},", swapped.expect("a write was done"));
-    let lied = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id) {
+    let id = format!("\"id\":{},", first_write.expect("at least one write succeeded"));
+    let falsify = |line: &str| match line.contains("\"event\":\"ok\"") && line.contains(&id) {
         true => line.replace("\"ok\"", "\"fail\"").split(",\"revision\"").next().unwrap().to_owned() + "}",
         false => line.to_owned(),
     };
-    let lie: String = text.lines().map(|line| lied(line) + "\n").collect();
-    assert_ne!(lie, text);
-    assert!(!check(&lie.parse().unwrap()).is_ok(), "a write that took effect was reported as not done");
+    let falsified: String = text.lines().map(|line| falsify(line) + "\n").collect();
+    assert_ne!(falsified, text);
+    assert!(!check(&falsified.parse().unwrap()).is_ok(), "a write that took effect was reported as not done");
 }
 
 #[test]

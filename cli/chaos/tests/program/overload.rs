@@ -10,8 +10,8 @@ fn measure(bottleneck: &str) {
     let options = "--mbits 8 --value-size 20000 --seconds 1 --timeout 1s --plot plot.svg --json";
     let output = ios_chaos(&format!("overload --bottleneck {bottleneck} {options}"), root.path()).output().unwrap();
     let report = report(&output);
-    let is_good = report["violations"].as_array().unwrap().is_empty();
-    assert_eq!(output.status.code(), Some(if is_good { 0 } else { 8 }), "{report}");
+    let has_passed = report["violations"].as_array().unwrap().is_empty();
+    assert_eq!(output.status.code(), Some(if has_passed { 0 } else { 8 }), "{report}");
     // A thrifty leader may alternate between its two links, which can double the capacity.
     assert!((5.0..110.0).contains(&report["capacity_per_second"].as_f64().unwrap()), "{report}");
     let highest = &report["steps"][4];
@@ -37,13 +37,13 @@ fn writes_succeed_at_ten_times_disk_capacity() {
 #[test]
 fn the_benchmark_explains_why_it_cannot_run() {
     let root = tempfile::tempdir().unwrap();
-    let complaint = |command: &mut Command| {
+    let error_of = |command: &mut Command| {
         let output = command.output().unwrap();
         assert!(!output.status.success());
         String::from_utf8(output.stderr).unwrap()
     };
-    let without_cc = complaint(ios_chaos("overload --bottleneck disk", root.path()).env("PATH", root.path()));
+    let without_cc = error_of(ios_chaos("overload --bottleneck disk", root.path()).env("PATH", root.path()));
     assert!(without_cc.contains("apt-get install gcc"), "{without_cc}");
-    assert!(complaint(&mut ios_chaos("overload --data missing", root.path())).contains("missing"));
-    assert!(complaint(&mut ios_chaos("overload --endpoints 127.0.0.1:1", root.path())).contains("of its own"));
+    assert!(error_of(&mut ios_chaos("overload --data missing", root.path())).contains("missing"));
+    assert!(error_of(&mut ios_chaos("overload --endpoints 127.0.0.1:1", root.path())).contains("of its own"));
 }

@@ -131,7 +131,7 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// The next response of the watch, if there is one before `deadline`.
+    /// The next watch response, or `None` if none arrives before `deadline`.
     pub fn next_watch_response(&mut self, deadline: Time) -> Result<Option<WatchResponse>, CallError> {
         loop {
             let watch = self.watch.as_mut().expect("a watch is open");
@@ -142,7 +142,7 @@ impl EtcdClient {
                     return Err(CallError::lost(format!("the watch has ended: {}", response.cancel_reason)));
                 }
                 Poll::Ready(response) => return Ok(response),
-                Poll::Pending if self.turn(deadline)? => {}
+                Poll::Pending if self.exchange(deadline)? => {}
                 Poll::Pending => return Ok(None),
             }
         }
@@ -150,7 +150,7 @@ impl EtcdClient {
 
     /// Waits until `end`, and receives messages meanwhile.
     pub fn wait(&mut self, end: Time) -> Result<(), CallError> {
-        while self.turn(end)? {}
+        while self.exchange(end)? {}
         Ok(())
     }
 
@@ -159,7 +159,7 @@ impl EtcdClient {
         self.reply(call)
     }
 
-    /// Begins a call with one message. An etcd member that has no leader refuses the call.
+    /// Opens a call and sends one message on it. An etcd member that has no leader refuses the call.
     fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
         loop {
             if let Some(mut call) = self.client.open(path, &[("hasleader", "true")])? {
@@ -170,7 +170,7 @@ impl EtcdClient {
         }
     }
 
-    /// Waits for the only reply to a call.
+    /// Waits for the single reply of a unary call.
     fn reply<R: Message + Default>(&mut self, mut call: ClientCall) -> Result<R, CallError> {
         call.close();
         let mut reply = None;
@@ -185,23 +185,23 @@ impl EtcdClient {
 
     fn receive_or_time_out(&mut self) -> Result<(), CallError> {
         let deadline = self.now() + self.timeout;
-        match self.turn(deadline)? {
+        match self.exchange(deadline)? {
             true => Ok(()),
             false => Err(CallError::lost(format!("no answer for {}", self.timeout))),
         }
     }
 
     /// Flushes pending output, and waits for input until `deadline`. Returns whether any input arrived.
-    fn turn(&mut self, deadline: Time) -> Result<bool, CallError> {
+    fn exchange(&mut self, deadline: Time) -> Result<bool, CallError> {
         self.client.advance().map_err(CallError::lost)?;
         let output = self.client.take_output();
         self.stream.write_all(&output).and_then(|()| self.stream.flush()).map_err(CallError::lost)?;
         loop {
-            let left = until(self.clock.now(), deadline);
-            if left.is_zero() {
+            let remaining = until(self.clock.now(), deadline);
+            if remaining.is_zero() {
                 return Ok(false);
             }
-            self.stream.socket().set_read_timeout(Some(left)).map_err(CallError::lost)?;
+            self.stream.socket().set_read_timeout(Some(remaining)).map_err(CallError::lost)?;
             match self.stream.read(&mut self.received) {
                 Ok(0) => return Err(CallError::lost("the server has closed the connection")),
                 Ok(length) => {

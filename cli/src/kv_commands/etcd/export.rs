@@ -1,7 +1,7 @@
 //! `ios export --etcd`: copies the store to an etcd, with its leases, to roll back a migration.
 //!
 //! Both stores are compared key by key, and the differences are written, until a comparison finds none. etcd's API has
-//! no way to raise etcd's revision, so the command ends by printing an `etcdutl` option that does.
+//! no way to raise etcd's revision, so the command ends by printing the `etcdutl` option that raises it.
 
 use super::{
     COMPARISONS_MAX, CopyError, QUIET_PERIOD, after,
@@ -74,7 +74,7 @@ struct Export<'c> {
 }
 
 struct Compared {
-    /// The revision of Ios.
+    /// The revision of Ios that was compared.
     revision: Revision,
     keys: u64,
     /// Whether the comparison found a difference caused by a client's write. Differences from expired leases do not
@@ -85,7 +85,7 @@ struct Compared {
 /// The etcd keys that have not been compared yet.
 struct Remaining {
     page: VecDeque<KeyValue>,
-    /// The first key after `page`. `None` at the end.
+    /// Where the next page starts, or `None` after the last page.
     next: Option<Bytes>,
 }
 
@@ -98,7 +98,7 @@ impl Export<'_> {
             self.etcd.wait(end)?;
             let compared = self.compare()?;
             if !compared.has_changed {
-                // Clients may also hold leases without keys.
+                // Clients may also hold leases that have no keys attached.
                 let leases = leases::all(self.connection).map_err(CopyError::Fatal)?;
                 self.grant(leases.into_iter().collect())?;
                 return Ok(compared);

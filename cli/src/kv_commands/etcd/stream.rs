@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-/// The certificates for new connections. `None` means no TLS.
+/// The TLS configuration for new connections. `None` means no TLS.
 pub type Tls = Option<Arc<ClientConfig>>;
 
 pub enum Stream {
@@ -20,7 +20,7 @@ pub enum Stream {
     Encrypted(Box<StreamOwned<ClientConnection, TcpStream>>),
 }
 
-/// Reads the certificates that the command line names for `url`.
+/// Reads the certificates given on the command line for `url`.
 pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
     let authority = match (url.starts_with("https://"), &etcd.cacert) {
         (false, None) => return Ok(None),
@@ -33,14 +33,14 @@ pub fn tls(url: &str, etcd: &Etcd) -> Result<Tls, CommandError> {
             return Err(CommandError::new(Exit::Usage, "--cacert belongs to an address that begins with https://"));
         }
     };
-    let own = etcd.cert.as_deref().zip(etcd.key.as_deref());
-    let config =
-        client_config(authority, own, b"h2").map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+    let client_identity = etcd.cert.as_deref().zip(etcd.key.as_deref());
+    let config = client_config(authority, client_identity, b"h2")
+        .map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     Ok(Some(Arc::new(config)))
 }
 
 impl Stream {
-    /// Wraps a socket that is connected to `host:port` in TLS, if `tls` is set, and waits for the handshake.
+    /// Wraps a socket that is connected to `address` (`host:port`). If `tls` is set, performs the TLS handshake.
     pub fn new(mut socket: TcpStream, address: &str, tls: &Tls) -> io::Result<Self> {
         let Some(config) = tls else { return Ok(Self::Plain(socket)) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);

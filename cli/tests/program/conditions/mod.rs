@@ -23,7 +23,7 @@ use std::{
 const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 2097152\nsegment_records = 1024\n";
 
 /// The text that, according to the runbook, appears in the log and in the finding. Empty for warnings.
-fn promised_text(name: &str) -> String {
+fn runbook_text(name: &str) -> String {
     let runbook = read("docs/runbook.md");
     let row = runbook.lines().find(|line| line.starts_with(&format!("| [{name}]("))).expect(name);
     assert!(row.ends_with(&format!("`{}` |", alert_of(name))), "{row}");
@@ -47,26 +47,27 @@ fn await_metric(cluster: &Cluster, id: u8, name: &str, value: u8) {
 }
 
 /// Waits until the condition appears in its metric and in the log.
-fn assert_monitored(cluster: &Cluster, id: u8, name: &str) {
+fn assert_in_metric_and_log(cluster: &Cluster, id: u8, name: &str) {
     await_metric(cluster, id, name, 1);
-    let text = promised_text(name);
-    let is_it = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains(&text);
-    eventually(&format!("{name} is logged"), || cluster.log(id).lines().any(is_it));
+    let text = runbook_text(name);
+    let is_match = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains(&text);
+    eventually(&format!("{name} is logged"), || cluster.log(id).lines().any(is_match));
 }
 
 fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
-    let text = promised_text(name);
+    let text = runbook_text(name);
     eventually(&format!("doctor finds {name}"), || {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
         let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
         println!("{findings:?}");
-        let is_it = |it: &Value| it["name"] == name && it["node"] == id && it["what"].as_str().unwrap().contains(&text);
-        !output.status.success() && findings.iter().any(is_it)
+        let is_match =
+            |it: &Value| it["name"] == name && it["node"] == id && it["what"].as_str().unwrap().contains(&text);
+        !output.status.success() && findings.iter().any(is_match)
     });
 }
 
 fn assert_visible(cluster: &Cluster, id: u8, name: &str) {
-    assert_monitored(cluster, id, name);
+    assert_in_metric_and_log(cluster, id, name);
     assert_finding(cluster, id, name);
 }
 
@@ -82,11 +83,11 @@ fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
     assert_eq!(health(cluster, id), (503, 503, false));
 }
 
-/// Waits until a condition has ended, and the log says so.
+/// Waits until the metric and the log both show that the condition has cleared.
 fn assert_ends(cluster: &Cluster, id: u8, name: &str) {
     await_metric(cluster, id, name, 0);
-    let is_end = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains("has ended");
-    eventually(&format!("the end of {name} is logged"), || cluster.log(id).lines().any(is_end));
+    let reports_end = |line: &str| line.contains(&format!("\"condition\":\"{name}\"")) && line.contains("has ended");
+    eventually(&format!("the end of {name} is logged"), || cluster.log(id).lines().any(reports_end));
 }
 
 fn start_on_faulty_disk(cluster: &mut Cluster, id: u8) {
@@ -97,7 +98,7 @@ fn start_on_faulty_disk(cluster: &mut Cluster, id: u8) {
     cluster.start_member_after(id, &format!("export LD_PRELOAD={library} FAULTY_DISK={root}/fault"));
 }
 
-fn on_faulty_disks(members: u8, settings: &str) -> Cluster {
+fn faulty_disk_cluster(members: u8, settings: &str) -> Cluster {
     let mut cluster = Cluster::prepare(members, &format!("{settings}{SMALL_JOURNAL}"));
     (0..members).for_each(|id| start_on_faulty_disk(&mut cluster, id));
     cluster.ios(&["put", "first", "1"]);
@@ -120,7 +121,7 @@ fn etcd(cluster: &Cluster, id: u8, path: &str, request: &Value) -> Value {
 
 #[test]
 fn unwritable_disk_is_reported() {
-    let cluster = on_faulty_disks(1, "");
+    let cluster = faulty_disk_cluster(1, "");
     for (name, error) in [
         ("disk-full", Errno::NOSPC),
         ("disk-read-only", Errno::ROFS),
@@ -139,12 +140,12 @@ fn unwritable_disk_is_reported() {
 
 #[test]
 fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
-    let cluster = on_faulty_disks(3, "");
+    let cluster = faulty_disk_cluster(3, "");
     let id = cluster.leader();
     // Only writes to the log hang, so the member's probe of its data directory does not detect the fault.
     set_fault(&cluster, &format!("/n{id}/log 0 -1"));
     let put = json!({"key": "YQ=="});
-    eventually("a write succeeds there", || etcd(&cluster, id, "kv/put", &put)["header"].is_object());
+    eventually("a forwarded write succeeds", || etcd(&cluster, id, "kv/put", &put)["header"].is_object());
     assert_not_ready(&cluster, id, "disk-stalled");
     let errors = etcd(&cluster, id, "maintenance/status", &json!({}))["errors"].to_string();
     assert!(errors.contains("cannot write to its disk"), "{errors}");
@@ -155,7 +156,7 @@ fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
 
 #[test]
 fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
-    let cluster = on_faulty_disks(1, "");
+    let cluster = faulty_disk_cluster(1, "");
     std::thread::sleep(Duration::from_millis(500));
     set_fault(&cluster, "/n0 0 -1");
     let begun = Instant::now();
@@ -166,7 +167,7 @@ fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
 
 #[test]
 fn stalled_commits_are_reported() {
-    let cluster = on_faulty_disks(2, "");
+    let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
     set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
     // `etcdctl endpoint health` sends this request in addition to a read. The read still works.
@@ -186,7 +187,7 @@ fn missing_members_are_reported() {
     cluster.signal(1, Signal::TERM);
     cluster.wait(1);
     assert_not_ready(&cluster, 0, "no-leader");
-    assert_monitored(&cluster, 0, "peer-unreachable");
+    assert_in_metric_and_log(&cluster, 0, "peer-unreachable");
     assert_finding(&cluster, 1, "member-down");
 
     cluster.kill(0);
@@ -232,7 +233,7 @@ fn learner_is_reported() {
 
 #[test]
 fn member_waiting_for_a_snapshot_is_reported() {
-    let mut cluster = on_faulty_disks(3, "[node]\nsnapshot_interval = 4\nlength = 40\n");
+    let mut cluster = faulty_disk_cluster(3, "[node]\nsnapshot_interval = 4\nlength = 40\n");
     let id = (cluster.leader() + 1) % 3;
     cluster.kill(id);
     let value = "v".repeat(100_000);
@@ -246,7 +247,7 @@ fn member_waiting_for_a_snapshot_is_reported() {
 
 #[test]
 fn full_log_is_reported_while_a_snapshot_stalls() {
-    let cluster = on_faulty_disks(1, "[node]\nlength = 20\n");
+    let cluster = faulty_disk_cluster(1, "[node]\nlength = 20\n");
     set_fault(&cluster, "/n0/snap 0 -1");
     eventually("a write is refused", || !try_put(&cluster, "a", "1"));
     assert_visible(&cluster, 0, "log-full");
@@ -286,7 +287,7 @@ fn briefly_exceeded_quota_is_logged() {
     let refused = etcd(&cluster, 0, "kv/put", &json!({"key": "Yg=="}));
     assert_eq!(refused["error"], "etcdserver: mvcc: database space exceeded");
     cluster.ios(&["delete", "a"]);
-    eventually("it is logged", || cluster.log(0).contains(&promised_text("quota-exceeded")));
+    eventually("the condition is logged", || cluster.log(0).contains(&runbook_text("quota-exceeded")));
 }
 
 #[test]
@@ -345,8 +346,8 @@ fn changed_address_is_reported() {
     assert_visible(&cluster, 0, "address-changed");
 }
 
-/// One member with a self-signed certificate for its address. `change` modifies the certificate's parameters.
-fn with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
+/// Starts one member with a self-signed certificate for its address. `change` modifies the certificate's parameters.
+fn start_with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
     let mut cluster = Cluster::prepare(1, "");
     let (root, host) = (cluster.root.path().to_owned(), cluster.addresses[0].to_string());
     let mut parameters = rcgen::CertificateParams::new([host]).unwrap();
@@ -361,16 +362,18 @@ fn with_certificate(change: fn(&mut rcgen::CertificateParams)) -> Cluster {
 
 #[test]
 fn unsuitable_certificate_is_reported() {
-    let cluster = with_certificate(|it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]);
+    let cluster =
+        start_with_certificate(|it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]);
     assert_visible(&cluster, 0, "certificate-invalid");
     assert_eq!(health(&cluster, 0), (200, 503, false));
-    let cluster = with_certificate(|it| it.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]);
+    let cluster =
+        start_with_certificate(|it| it.subject_alt_names = vec![rcgen::SanType::IpAddress([192, 0, 2, 1].into())]);
     assert_visible(&cluster, 0, "certificate-unsuitable");
 }
 
 #[test]
 fn certificate_expiry_is_reported() {
-    let cluster = with_certificate(|it| it.not_after = (SystemTime::now() + Duration::from_secs(15)).into());
+    let cluster = start_with_certificate(|it| it.not_after = (SystemTime::now() + Duration::from_secs(15)).into());
     assert_visible(&cluster, 0, "certificate-expiring");
     fs::write(cluster.root.path().join("own.key"), "garbage").unwrap();
     assert_visible(&cluster, 0, "certificate-rejected");

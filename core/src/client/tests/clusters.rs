@@ -10,7 +10,7 @@ const FOREIGN: ClusterFacts = ClusterFacts { id: ClusterId(9), members: 1, quoru
 /// The behaviour of an endpoint.
 #[derive(Clone, Copy, Debug)]
 enum Endpoint {
-    /// A member of this cluster, whose members are listed with the addresses `PREFIX0`, `PREFIX1` and so on.
+    /// A member of the given cluster, whose members are listed with the addresses `PREFIX0`, `PREFIX1` and so on.
     Member(u8, ClusterFacts, &'static str),
     /// A member whose cluster is not bootstrapped yet.
     NotBootstrapped,
@@ -30,11 +30,11 @@ fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
     rig.submit(1, Access::Read, Span::secs(30));
     let mut seen = 0;
     loop {
-        let new = rig.script[seen..].to_string();
+        let new_output = rig.script[seen..].to_string();
         seen = rig.script.len();
-        for line in new.lines() {
-            let connects = line.strip_prefix("  connect e").map(|endpoint| endpoint.parse::<usize>().unwrap());
-            if let Some(endpoint) = connects {
+        for line in new_output.lines() {
+            let connect_to = line.strip_prefix("  connect e").map(|endpoint| endpoint.parse::<usize>().unwrap());
+            if let Some(endpoint) = connect_to {
                 match given[endpoint].1 {
                     Down => _ = rig.down(endpoint),
                     Silent => _ = rig.connect(endpoint),
@@ -59,13 +59,13 @@ fn chosen_cluster(given: &[(&str, Endpoint)]) -> Result<u128, String> {
     }
 }
 
-/// Whichever endpoint is asked first, the client must choose this cluster, or none.
-fn check(given: &[(&str, Endpoint)], cluster: Option<ClusterFacts>) {
+/// Whichever endpoint is asked first, the client must choose `cluster`, or no cluster if that is `None`.
+fn assert_chooses(given: &[(&str, Endpoint)], cluster: Option<ClusterFacts>) {
     let mut given = given.to_vec();
     for _ in 0..given.len() {
         given.rotate_left(1);
-        let end = chosen_cluster(&given);
-        assert_eq!(end.as_ref().ok(), cluster.map(|cluster| cluster.id.0).as_ref(), "{given:?}: {end:?}");
+        let chosen = chosen_cluster(&given);
+        assert_eq!(chosen.as_ref().ok(), cluster.map(|cluster| cluster.id.0).as_ref(), "{given:?}: {chosen:?}");
     }
 }
 
@@ -73,50 +73,50 @@ fn check(given: &[(&str, Endpoint)], cluster: Option<ClusterFacts>) {
 fn foreign_single_member_cluster_is_not_chosen() {
     let ours = |node| Member(node, OURS, "a");
     let foreign = Member(0, FOREIGN, "a");
-    check(&[("a0", foreign), ("a1", ours(1)), ("a2", ours(2))], Some(OURS));
+    assert_chooses(&[("a0", foreign), ("a1", ours(1)), ("a2", ours(2))], Some(OURS));
     for other in [Down, Silent, NotBootstrapped] {
-        check(&[("a0", foreign), ("a1", ours(1)), ("a2", other)], Some(OURS));
+        assert_chooses(&[("a0", foreign), ("a1", ours(1)), ("a2", other)], Some(OURS));
         for third in [Down, Silent, NotBootstrapped] {
-            check(&[("a0", foreign), ("a1", other), ("a2", third)], None);
+            assert_chooses(&[("a0", foreign), ("a1", other), ("a2", third)], None);
         }
     }
     // Two foreign clusters are not chosen either.
     let another = Member(0, ClusterFacts { id: ClusterId(8), ..FOREIGN }, "b");
-    check(&[("a0", foreign), ("a1", another), ("a2", ours(2))], Some(OURS));
-    check(&[("a0", foreign), ("a1", another), ("a2", Down)], None);
+    assert_chooses(&[("a0", foreign), ("a1", another), ("a2", ours(2))], Some(OURS));
+    assert_chooses(&[("a0", foreign), ("a1", another), ("a2", Down)], None);
 }
 
 #[test]
 fn foreign_cluster_at_one_of_three_endpoints_is_not_chosen() {
     let foreign = Member(0, ClusterFacts { id: ClusterId(9), ..OURS }, "b");
-    check(&[("b0", foreign), ("a1", Member(1, OURS, "a")), ("a2", Silent)], Some(OURS));
-    check(&[("a0", foreign), ("a1", Member(1, OURS, "a")), ("a2", Silent)], Some(OURS));
-    check(&[("a0", foreign), ("a1", Down), ("a2", Silent)], None);
+    assert_chooses(&[("b0", foreign), ("a1", Member(1, OURS, "a")), ("a2", Silent)], Some(OURS));
+    assert_chooses(&[("a0", foreign), ("a1", Member(1, OURS, "a")), ("a2", Silent)], Some(OURS));
+    assert_chooses(&[("a0", foreign), ("a1", Down), ("a2", Silent)], None);
 }
 
 #[test]
 fn single_endpoint_accepts_any_cluster() {
-    check(&[("a0", Member(0, FOREIGN, "a"))], Some(FOREIGN));
-    check(&[("load-balancer", Member(2, OURS, "a"))], Some(OURS));
-    check(&[("a0", Member(0, FOREIGN, "x")), ("a0", Member(0, FOREIGN, "x"))], Some(FOREIGN));
+    assert_chooses(&[("a0", Member(0, FOREIGN, "a"))], Some(FOREIGN));
+    assert_chooses(&[("load-balancer", Member(2, OURS, "a"))], Some(OURS));
+    assert_chooses(&[("a0", Member(0, FOREIGN, "x")), ("a0", Member(0, FOREIGN, "x"))], Some(FOREIGN));
 }
 
 #[test]
 fn a_cluster_with_a_quorum_that_answers_is_chosen_whatever_addresses_it_has() {
     let alias = |node| Member(node, OURS, "10.0.0.");
     for third in [alias(2), Down, Silent] {
-        check(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
+        assert_chooses(&[("n0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
         // One member is given by the address that the cluster lists, or by two addresses.
-        check(&[("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
-        check(&[("n0", alias(0)), ("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
-        check(&[("load-balancer", third), ("n0", alias(0)), ("n1", alias(1)), ("n2", Down)], Some(OURS));
-        check(&[("n0", alias(0)), ("n2", third)], Some(OURS));
+        assert_chooses(&[("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
+        assert_chooses(&[("n0", alias(0)), ("10.0.0.0", alias(0)), ("n1", alias(1)), ("n2", third)], Some(OURS));
+        assert_chooses(&[("load-balancer", third), ("n0", alias(0)), ("n1", alias(1)), ("n2", Down)], Some(OURS));
+        assert_chooses(&[("n0", alias(0)), ("n2", third)], Some(OURS));
     }
     let one = Member(0, FOREIGN, "127.0.0.");
-    check(&[("localhost", one), ("127.0.0.0", one)], Some(FOREIGN));
-    check(&[("n0", Member(0, FOREIGN, "a")), ("n1", alias(1)), ("n2", alias(2))], Some(OURS));
+    assert_chooses(&[("localhost", one), ("127.0.0.0", one)], Some(FOREIGN));
+    assert_chooses(&[("n0", Member(0, FOREIGN, "a")), ("n1", alias(1)), ("n2", alias(2))], Some(OURS));
     // No quorum answers, so nothing could be committed there, and the endpoints might belong to any cluster.
-    check(&[("n0", alias(0)), ("n1", Down), ("n2", Silent)], None);
+    assert_chooses(&[("n0", alias(0)), ("n1", Down), ("n2", Silent)], None);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn small_phase2_quorum_needs_fewer_responses() {
     let five = ClusterFacts { members: 5, quorum: 2, ..OURS };
     let alias = |node| Member(node, five, "10.0.0.");
     let down = ["n2", "n3", "n4"].map(|name| (name, Down));
-    check(&[&[("n0", alias(0)), ("n1", alias(1))], &down[..]].concat(), Some(five));
+    assert_chooses(&[&[("n0", alias(0)), ("n1", alias(1))], &down[..]].concat(), Some(five));
 }
 
 #[test]

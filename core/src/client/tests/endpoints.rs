@@ -27,17 +27,18 @@ fn redirect_moves_all_operations_to_the_leader() {
     "#]]);
 }
 
-/// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer.
-fn finds_the_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
+/// Runs a client against nodes with these fixed answers, by endpoint; `None` means no answer. Returns the number of
+/// refusals before the leader is found.
+fn refusals_until_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
     let mut rig = Harness::with(answers.len(), ClientOptions { try_timeout: Span::millis(100), ..options() });
     rig.submit(1, Access::Read, Span::secs(3600));
-    let (mut calls, mut asked) = (1, 0);
-    while rig.client.outstanding() > 0 && calls < 100 {
+    let (mut connects, mut refusals) = (1, 0);
+    while rig.client.outstanding() > 0 && connects < 100 {
         let lines: Vec<String> = rig.script.lines().map(String::from).collect();
         rig.script.clear();
         for line in lines {
             if let Some(endpoint) = line.strip_prefix("  connect e") {
-                calls += 1;
+                connects += 1;
                 rig.connect(endpoint.parse().unwrap());
             } else if let Some((endpoint, request)) = line.trim().split_once(" <- ") {
                 let endpoint: usize = endpoint[1..].parse().unwrap();
@@ -50,7 +51,7 @@ fn finds_the_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
                         rig.value(endpoint, 1);
                     }
                     (Some(refusal), _) => {
-                        asked += 1;
+                        refusals += 1;
                         rig.refuse_read(endpoint, 1, refusal.clone());
                     }
                 }
@@ -60,23 +61,23 @@ fn finds_the_leader(answers: &[Option<Refusal>], leader: usize) -> usize {
             rig.wake();
         }
     }
-    assert_eq!(rig.client.outstanding(), 0, "the leader is never found in {calls} calls");
-    asked
+    assert_eq!(rig.client.outstanding(), 0, "the leader is never found in {connects} connection attempts");
+    refusals
 }
 
 #[test]
 fn leader_is_found_despite_wrong_redirects() {
     let nobody = || Some(NOBODY_LEADS);
-    let names = |node| Some(leader_is(node));
-    assert_eq!(finds_the_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
+    let redirect = |node| Some(leader_is(node));
+    assert_eq!(refusals_until_leader(&[nobody(), nobody(), nobody(), nobody(), nobody()], 4), 4);
     // Two nodes that name each other come first in the ring.
-    assert!(finds_the_leader(&[names(1), names(0), nobody(), nobody(), nobody()], 4) <= 10);
-    // Nodes redirect to a node that knows no leader. That node is first later, then earlier in the ring.
-    assert!(finds_the_leader(&[names(1), nobody(), names(1), names(1), nobody()], 4) <= 10);
-    assert!(finds_the_leader(&[nobody(), names(0), names(0), names(0), nobody()], 4) <= 10);
+    assert!(refusals_until_leader(&[redirect(1), redirect(0), nobody(), nobody(), nobody()], 4) <= 10);
+    // Nodes redirect to a node that knows no leader. In the ring it comes second in one case, first in the other.
+    assert!(refusals_until_leader(&[redirect(1), nobody(), redirect(1), redirect(1), nobody()], 4) <= 10);
+    assert!(refusals_until_leader(&[nobody(), redirect(0), redirect(0), redirect(0), nobody()], 4) <= 10);
     // One node redirects to a node without a known endpoint, and the endpoints that are not identified are dead.
-    assert!(finds_the_leader(&[names(9), nobody(), None, None, nobody()], 1) <= 3);
-    assert!(finds_the_leader(&[names(2), names(2), None, names(2), nobody()], 4) <= 10);
+    assert!(refusals_until_leader(&[redirect(9), nobody(), None, None, nobody()], 1) <= 3);
+    assert!(refusals_until_leader(&[redirect(2), redirect(2), None, redirect(2), nobody()], 4) <= 10);
 }
 
 #[test]
@@ -97,12 +98,12 @@ fn without_a_leader_attempts_back_off() {
     rig.submit(1, Access::Read, Span::secs(3600)).up(0);
     let tries = |rig: &Harness| rig.script.matches("<- read").count();
     let mut wait = || {
-        let (before, refused) = (tries(&rig), rig.now);
+        let (before, refused_at) = (tries(&rig), rig.now);
         rig.refuse_read(0, 1, NOBODY_LEADS);
         while tries(&rig) == before {
             rig.wake();
         }
-        rig.now.since(refused)
+        rig.now.since(refused_at)
     };
     let waits: Vec<Span> = (0..22).map(|_| wait()).collect();
     let ClientOptions { backoff_min, backoff_max, .. } = options();
@@ -258,7 +259,7 @@ fn an_unknown_address_of_the_leader_is_asked_for_again() {
     rig.submit(1, Access::Read, Span::secs(3600)).up(0);
     assert_eq!(rig.members_requests(0), 1, "asked once the connection exists");
     rig.refuse_read(0, 1, leader_is(1)).refuse_read(0, 1, leader_is(1));
-    assert_eq!(rig.members_requests(0), 2, "the answer may be under way");
+    assert_eq!(rig.members_requests(0), 2, "the answer may still be in transit");
     let mut refusals = 0;
     while rig.members_requests(0) == 2 && refusals < 99 {
         rig.wake().refuse_read(0, 1, leader_is(1));
@@ -346,20 +347,20 @@ fn attempt_timeout_grows_for_a_slow_node() {
     let mut rig = Harness::with(1, ClientOptions { try_timeout: Span::millis(100), ..options() });
     rig.submit(1, Access::Read, Span::secs(10)).up(0);
     // The node's answers to reads take 700 ms, and answers in transit are lost when the connection is closed.
-    let mut tries = Vec::new();
+    let mut timeouts = Vec::new();
     // The next deadline is the inquiry, after half of the timeout.
     let timeout = |rig: &Harness| rig.client.deadline().unwrap().since(rig.now).times(2);
     while rig.client.outstanding() > 0 {
-        let sent = rig.now;
-        let patience = timeout(&rig);
-        assert_eq!(rig.script.matches(": p1\n").count(), tries.len() + 1);
-        tries.push(patience);
-        if patience > Span::millis(700) {
-            rig.now = sent + Span::millis(700);
+        let sent_at = rig.now;
+        let attempt_timeout = timeout(&rig);
+        assert_eq!(rig.script.matches(": p1\n").count(), timeouts.len() + 1);
+        timeouts.push(attempt_timeout);
+        if attempt_timeout > Span::millis(700) {
+            rig.now = sent_at + Span::millis(700);
             rig.value(0, 1);
         } else {
             // Wait for the timeout, then for the backoffs before connecting and before the next attempt.
-            while rig.script.matches(": p1\n").count() == tries.len() {
+            while rig.script.matches(": p1\n").count() == timeouts.len() {
                 rig.wake();
                 if rig.script.ends_with("  connect e0\n") {
                     rig.up(0);
@@ -367,7 +368,7 @@ fn attempt_timeout_grows_for_a_slow_node() {
             }
         }
     }
-    assert_eq!(tries, [100, 200, 400, 800].map(Span::millis));
+    assert_eq!(timeouts, [100, 200, 400, 800].map(Span::millis));
     // The timeout is now twice the latency of this answer.
     rig.read(2);
     assert_eq!(timeout(&rig), Span::millis(1400));

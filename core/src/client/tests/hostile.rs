@@ -103,7 +103,7 @@ impl World {
             self.submit();
             self.connect();
             for endpoint in 0..self.places.len() {
-                self.carry(endpoint);
+                self.deliver(endpoint);
             }
             self.execute();
             if self.chance(200) {
@@ -119,7 +119,7 @@ impl World {
         self
     }
 
-    /// True once in `n` times while the cluster is hostile, and never afterwards.
+    /// True with probability 1/`n` while the cluster is hostile, and never afterwards.
     fn chance(&mut self, n: u64) -> bool {
         random_below(&mut self.rng, n) == 0 && self.now < HOSTILE_UNTIL
     }
@@ -127,20 +127,20 @@ impl World {
     fn step(&mut self, input: ClientInput) {
         let mut out = Vec::new();
         self.client.step(self.now, input, &mut out);
-        let late = self.client.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(late, None, "a deadline in the past spins the driver");
+        let overdue = self.client.deadline().filter(|deadline| *deadline <= self.now);
+        assert_eq!(overdue, None, "a deadline in the past spins the driver");
         for output in out {
             match output {
                 ClientOutput::Connect { endpoint } => self.connecting.push(endpoint.0),
                 ClientOutput::Disconnect { endpoint } => self.cut(endpoint.0),
                 ClientOutput::Send { endpoint, request } => {
                     let connection = self.connections.get_mut(&endpoint.0).expect("requests need an open connection");
-                    let asks_who = matches!(request, ClientRequest { body: Body::Members, .. });
-                    assert!(asks_who || !connection.foreign, "a foreign member is sent {request:?}");
+                    let is_greeting = matches!(request, ClientRequest { body: Body::Members, .. });
+                    assert!(is_greeting || !connection.foreign, "a foreign member is sent {request:?}");
                     connection.requests.push_back(request);
                 }
                 ClientOutput::Learned { endpoint, address } => {
-                    assert_eq!(endpoint.0, self.places.len(), "nobody moves");
+                    assert_eq!(endpoint.0, self.places.len(), "no member changes its address");
                     self.places.push(address[1..].parse().unwrap());
                 }
                 ClientOutput::Complete { operation, outcome } => {
@@ -163,8 +163,8 @@ impl World {
         let number = self.submitted.len() as u64;
         let access = if random_below(&mut self.rng, 4) == 0 { Access::Read } else { Access::Write };
         let payload = Bytes::copy_from_slice(&number.to_le_bytes());
-        let patience = if calm { 200 } else { 5 + random_below(&mut self.rng, 300) };
-        let deadline = self.now + Span::millis(patience);
+        let timeout_millis = if calm { 200 } else { 5 + random_below(&mut self.rng, 300) };
+        let deadline = self.now + Span::millis(timeout_millis);
         self.submitted.push((access, payload.clone(), deadline));
         self.step(ClientInput::Submit {
             operation: OperationId(number),
@@ -207,7 +207,7 @@ impl World {
     }
 
     /// Delivers the traffic of one connection.
-    fn carry(&mut self, endpoint: usize) {
+    fn deliver(&mut self, endpoint: usize) {
         if self.connections.contains_key(&endpoint) && self.chance(80) {
             self.cut(endpoint);
             self.step(ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
@@ -248,8 +248,8 @@ impl World {
             return;
         }
         if let ClientRequest { tag, body: Body::Members, .. } = request {
-            let told = if self.chance(3) { 1 } else { NODES };
-            let members = addresses(told).into_iter().enumerate();
+            let reported = if self.chance(3) { 1 } else { NODES };
+            let members = addresses(reported).into_iter().enumerate();
             let members = members.map(|(node, address)| (NodeId(node as u8), address)).collect();
             let node = NodeId(self.places[endpoint] as u8);
             let (cluster, members) = match self.connections.get(&endpoint) {
@@ -259,8 +259,8 @@ impl World {
             self.answer(endpoint, incarnation, ClientResponse::Members { tag, node, cluster: Some(cluster), members });
             return;
         }
-        let named = if self.chance(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
-        let leader = (!self.chance(4)).then_some(NodeId(named as u8));
+        let leader_hint = if self.chance(3) { random_below(&mut self.rng, NODES as u64) as usize } else { self.leader };
+        let leader = (!self.chance(4)).then_some(NodeId(leader_hint as u8));
         let refusal = if self.chance(40) {
             Some(Refusal::NotReady)
         } else if self.places[endpoint] != self.leader {
@@ -355,23 +355,23 @@ impl World {
 }
 
 /// Checks the outcome of one operation, and returns its kind for the final count.
-fn judge(world: &World, number: usize) -> &'static str {
+fn check_outcome(world: &World, number: usize) -> &'static str {
     let (access, payload, deadline) = &world.submitted[number];
     let executions = world.executed.get(payload).copied().unwrap_or(0);
     let (at, outcome) = &world.outcomes.get(&OperationId(number as u64)).expect("every operation completes");
     assert!(at <= deadline, "operation {number} completes by its deadline");
     assert!(executions <= 1, "operation {number} took effect {executions} times");
     match (access, outcome) {
-        (_, Outcome::Done { reply, .. }) if reply != payload => panic!("operation {number} got another's answer"),
+        (_, Outcome::Done { reply, .. }) if reply != payload => panic!("operation {number} got the wrong answer"),
         (Access::Read, Outcome::Done { .. }) => "read",
         (Access::Read, Outcome::NotDone { .. }) => "read not done",
         (Access::Read, Outcome::Unknown { .. }) => panic!("a read is never unknown"),
         (Access::Write, Outcome::Done { .. }) => {
-            assert_eq!(executions, 1, "operation {number} is done, but took no effect");
+            assert_eq!(executions, 1, "operation {number} is done, but was not executed");
             "done"
         }
         (Access::Write, Outcome::NotDone { why }) => {
-            assert_eq!(executions, 0, "operation {number} took effect after not done: {why}");
+            assert_eq!(executions, 0, "operation {number} was executed but reported not done: {why}");
             "not done"
         }
         (Access::Write, Outcome::Unknown { .. }) if executions == 1 => "unknown and executed",
@@ -385,12 +385,12 @@ fn outcomes_are_correct_under_random_faults() {
     for seed in 0..200 {
         let world = World::new(seed).run();
         for number in 0..world.submitted.len() {
-            let what = judge(&world, number);
-            *counts.entry(what).or_default() += 1;
+            let kind = check_outcome(&world, number);
+            *counts.entry(kind).or_default() += 1;
             let calm = world.submitted[number].2 > HOSTILE_UNTIL + Span::millis(500);
             assert!(
-                !calm || matches!(what, "done" | "read"),
-                "seed {seed}: operation {number} is {what} in calm times"
+                !calm || matches!(kind, "done" | "read"),
+                "seed {seed}: operation {number} is {kind} after the faults ended"
             );
         }
         *counts.entry("foreign members met").or_default() += world.foreign;

@@ -40,7 +40,7 @@ fn options() -> ClientOptions {
 
 /// The addresses of the endpoints e0 and so on.
 fn addresses(count: usize) -> Vec<String> {
-    (0..count).map(|place| format!("a{place}")).collect()
+    (0..count).map(|position| format!("a{position}")).collect()
 }
 
 impl Harness {
@@ -61,7 +61,7 @@ impl Harness {
             let client = Client::new(addresses.clone(), options.clone(), *seed, Time::ZERO);
             client.links.current() == EndpointId(0)
         };
-        let seed = (0..100).find(starts_at_0).expect("one seed of a hundred begins anywhere");
+        let seed = (0..100).find(starts_at_0).expect("one of the first 100 seeds starts at e0");
         let client = Client::new(addresses, options, seed, Time::ZERO);
         Harness { client, now: Time::ZERO, script: String::new(), sent: Vec::new(), told: Vec::new() }
     }
@@ -76,8 +76,8 @@ impl Harness {
                 self.sent.push((endpoint, request));
             }
         }
-        let late = self.client.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(late, None, "a deadline in the past spins the driver, after: {}", self.script);
+        let overdue = self.client.deadline().filter(|deadline| *deadline <= self.now);
+        assert_eq!(overdue, None, "a deadline in the past spins the driver, after: {}", self.script);
         self
     }
 
@@ -132,12 +132,12 @@ impl Harness {
     }
 
     fn up_as(&mut self, endpoint: usize, node: u8) -> &mut Self {
-        let is_called = matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. });
+        let is_connecting = matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. });
         let start = self.script.len();
         self.connect(endpoint);
-        if is_called {
-            let told = self.told.clone();
-            self.introduce(endpoint, node, Some(OURS), told);
+        if is_connecting {
+            let members = self.told.clone();
+            self.introduce(endpoint, node, Some(OURS), members);
             let greeting = self.script.split_off(start);
             let identified = format!("  (Identified {{ endpoint: EndpointId({endpoint}), node: n{node} }})\n");
             self.script += &match greeting.split_once(&identified) {
@@ -168,10 +168,10 @@ impl Harness {
         self.sent.iter().filter(|(to, request)| to.0 == endpoint && is_members_request(request)).count()
     }
 
-    /// The tag of the last request sent to an endpoint for which `tag_of` returns one.
+    /// The tag of the last request to `endpoint` for which `tag_of` returns `Some`.
     fn last(&self, endpoint: usize, tag_of: impl Fn(&ClientRequest) -> Option<u64>) -> u64 {
-        let there = self.sent.iter().rev().filter(|(to, _)| to.0 == endpoint);
-        there.filter_map(|(_, request)| tag_of(request)).next().expect("such a request was sent there")
+        let requests = self.sent.iter().rev().filter(|(to, _)| to.0 == endpoint);
+        requests.filter_map(|(_, request)| tag_of(request)).next().expect("such a request was sent there")
     }
 
     fn read_tag(&self, endpoint: usize, operation: u64) -> u64 {
@@ -183,7 +183,7 @@ impl Harness {
         })
     }
 
-    /// The member with the endpoint's number answers a repeated request for the members' addresses.
+    /// The member whose id equals the endpoint's number answers a repeated request for the members' addresses.
     fn members(&mut self, endpoint: usize, members: &[(u8, &str)]) -> &mut Self {
         self.introduce(endpoint, endpoint as u8, Some(OURS), owned(members))
     }
@@ -200,13 +200,13 @@ impl Harness {
             ClientRequest { tag, body: Body::Members, .. } => Some(*tag),
             _ => None,
         });
-        let of = match cluster {
+        let cluster_label = match cluster {
             Some(ClusterFacts { id: ClusterId(id), members, .. }) => format!("cluster {id} of {members}"),
             None => "no cluster yet".to_string(),
         };
         let members = members.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
         let response = ClientResponse::Members { tag, node: NodeId(node), cluster, members };
-        self.receive(endpoint, &format!("n{node} of {of}"), response)
+        self.receive(endpoint, &format!("n{node} of {cluster_label}"), response)
     }
 
     fn registered(&mut self, endpoint: usize, session: u64) -> &mut Self {
@@ -269,7 +269,7 @@ impl Harness {
 
     /// Advances time to the next deadline.
     fn tick(&mut self) -> &mut Self {
-        self.now = self.client.deadline().expect("something is waited for");
+        self.now = self.client.deadline().expect("the client has a deadline");
         self.step("wake", ClientInput::Wake)
     }
 
@@ -299,7 +299,7 @@ impl Harness {
     /// Waits until the client connects to an endpoint.
     fn call(&mut self, endpoint: usize) -> &mut Self {
         while !matches!(self.client.links.state(EndpointId(endpoint)), LinkState::Connecting { .. }) {
-            assert!(self.script.len() < 10_000, "e{endpoint} is never called: {}", self.script);
+            assert!(self.script.len() < 10_000, "the client never connects to e{endpoint}: {}", self.script);
             self.wake();
         }
         self

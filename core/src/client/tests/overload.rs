@@ -1,4 +1,4 @@
-//! Scripts of a client whose node is slow or overloaded.
+//! Tests of a client whose node is slow or overloaded.
 
 use super::*;
 use expect_test::expect;
@@ -154,7 +154,7 @@ fn lease_refresh_has_priority_over_other_writes() {
     refresh(rig.in_session(), 1);
     rig.written(0, 1, 1).written(0, 1, 2);
     (2..200).for_each(|operation| _ = rig.write(operation));
-    assert!(rig.script.contains("o102 not done"), "the client is full");
+    assert!(rig.script.contains("o102 not done"), "the client's queue is full");
     refresh(&mut rig, 200);
     let Some((_, ClientRequest { body: Body::Write { sequence, payload: sent, .. }, .. })) = rig.sent.last() else {
         panic!("no write")

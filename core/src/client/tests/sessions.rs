@@ -181,7 +181,7 @@ fn an_idle_session_is_kept_alive() {
         > wake
           e0 <- keep alive 1/0 (5)
     "#]]);
-    assert_eq!(rig.now, Time::ZERO + Span::millis(19_800), "twice 33 percent of the lifetime");
+    assert_eq!(rig.now, Time::ZERO + Span::millis(19_800), "two keep-alive intervals of 33% of the lifetime");
 }
 
 #[test]
@@ -392,8 +392,8 @@ fn f19_the_first_write_of_every_session_is_number_one() {
 
 #[test]
 fn f20_a_client_that_comes_back_opens_a_session_of_its_own() {
-    let mut before = Harness::new(1);
-    before.in_session().check(expect![""]);
+    let mut previous_run = Harness::new(1);
+    previous_run.in_session().check(expect![""]);
     // The next run of the client has the same seed, tags and numbers, and remembers nothing. Answers to the previous
     // run might still arrive, but they name the old session.
     let mut rig = Harness::new(1);

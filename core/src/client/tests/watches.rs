@@ -157,9 +157,9 @@ fn credit_is_granted_in_large_steps_as_the_application_consumes_events() {
 fn a_dead_connection_with_only_watches_is_noticed() {
     let mut rig = Harness::new(2);
     rig.watch(1, 5).up(0).events(0, 1, (5, 5), "");
-    let begin = rig.now;
+    let start = rig.now;
     rig.reach(1);
-    assert!(rig.now.since(begin) <= options().try_timeout.times(PING_TIMEOUTS + 2));
+    assert!(rig.now.since(start) <= options().try_timeout.times(PING_TIMEOUTS + 2));
     rig.check(expect![[r#"
         > watch w1 from 5
           connect e0

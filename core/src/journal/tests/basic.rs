@@ -53,7 +53,7 @@ fn promises_are_durable_when_their_ticket_is() {
     harness.journal.promise(view(9));
     let second = harness.journal.ticket();
     harness.flush();
-    assert!(harness.step() && !harness.journal.covers(first), "a promise needs both halves");
+    assert!(harness.step() && !harness.journal.covers(first), "a promise needs both halves of the identity");
     assert!(harness.step() && harness.journal.covers(first) && !harness.journal.covers(second));
     harness.settle();
     assert!(harness.journal.covers(second));
@@ -101,8 +101,8 @@ fn facts_are_parsed_from_the_bytes_of_a_write() {
             Fact::Committed { index: Index(3), digest: batch(6, 7).digest() },
         ]
     );
-    let same = |(_, bytes): &(u64, Bytes)| bytes.as_ptr() == large.bytes().as_ptr();
-    assert!(writes.iter().any(same), "large payloads are not copied");
+    let shares_payload = |(_, bytes): &(u64, Bytes)| bytes.as_ptr() == large.bytes().as_ptr();
+    assert!(writes.iter().any(shares_payload), "large payloads are not copied");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Corruption after a crash. If a record that an incarnation recovered and acknowledged is corrupted later, it must be
-//! reported as unknown. If its slot is gone too, it must be covered by a loss. A second opening must not confuse torn
+//! reported as unknown. If its slot is gone too, recovery must report a loss. A second opening must not confuse torn
 //! and corrupt records.
 
 use super::{
@@ -49,7 +49,7 @@ impl Run {
                 }
                 Some(Act::Promise(view)) => self.journal.promise(view),
                 Some(Act::Idle) => {
-                    self.now = self.journal.deadline().expect("something is idle");
+                    self.now = self.journal.deadline().expect("the journal has deferred work");
                     self.journal.wake(self.now, &mut out);
                 }
             }
@@ -60,7 +60,7 @@ impl Run {
 }
 
 /// The records of a segment, found by following each record's length to the next header.
-fn chain(disk: &Disk, file: FileId, records: u32) -> Vec<Header> {
+fn record_headers(disk: &Disk, file: FileId, records: u32) -> Vec<Header> {
     let content = &disk.files[&file];
     let mut at = data_offset(records);
     let mut chain = Vec::new();
@@ -73,7 +73,7 @@ fn chain(disk: &Disk, file: FileId, records: u32) -> Vec<Header> {
     chain
 }
 
-fn written(acts: &[Act]) -> Vec<(Index, Batch)> {
+fn batches_appended_by(acts: &[Act]) -> Vec<(Index, Batch)> {
     let records = acts.iter().flat_map(|act| if let Act::Append(records) = act { records.clone() } else { vec![] });
     let batches = records.filter_map(|record| match record {
         Record::Accepted { index, batch, .. } | Record::Committed { index, batch } => Some((index, batch)),
@@ -85,10 +85,10 @@ fn written(acts: &[Act]) -> Vec<(Index, Batch)> {
 /// Crashes at every point of `acts`, reopens, and cuts the power as soon as the new incarnation may send messages. Then
 /// each record in turn is corrupted, with its slot intact or blank.
 fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usize) {
-    let written = written(acts);
-    let (mut named, mut lost) = (0, 0);
+    let written = batches_appended_by(acts);
+    let (mut identified, mut lost) = (0, 0);
     let mut incarnation = Run::open(Cached::formatted(), options);
-    let mut rest = acts.iter().cloned();
+    let mut remaining_acts = acts.iter().cloned();
     loop {
         for crash in incarnation.disk.crashes(&incarnation.pending, grain) {
             let mut next = Run::open(crash, options);
@@ -99,25 +99,25 @@ fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usiz
             let clean = Recovered { identity: next.recovered.identity.clone(), ..next.recovered.clone() };
             for file in disk.files.keys().copied().filter(|file| *file != FileId::Identity) {
                 let records = options.segment_records;
-                for header in chain(&disk, file, records) {
-                    let mut rotten = disk.clone();
-                    rotten.write(file, header.offset + 70, b"rot");
-                    let (_, mut found) = open(&mut rotten, options).unwrap();
+                for header in record_headers(&disk, file, records) {
+                    let mut corrupted = disk.clone();
+                    corrupted.write(file, header.offset + 70, b"rot");
+                    let (_, mut found) = open(&mut corrupted, options).unwrap();
                     found.identity = clean.identity.clone();
                     assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?}");
-                    assert!(!found.loss, "its slot names {header:?}");
-                    named += usize::from(found != clean);
+                    assert!(!found.loss, "its slot identifies {header:?}");
+                    identified += usize::from(found != clean);
 
-                    rotten.write(file, slot_offset(header.ordinal), &[0; SLOT]);
-                    let (_, mut found) = open(&mut rotten, options).unwrap();
+                    corrupted.write(file, slot_offset(header.ordinal), &[0; SLOT]);
+                    let (_, mut found) = open(&mut corrupted, options).unwrap();
                     found.identity = clean.identity.clone();
                     assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?} and its slot");
                     lost += usize::from(found.loss);
                 }
             }
         }
-        if !incarnation.step(&mut rest) {
-            return (named, lost);
+        if !incarnation.step(&mut remaining_acts) {
+            return (identified, lost);
         }
     }
 }
@@ -125,20 +125,20 @@ fn explore(options: &JournalOptions, acts: &[Act], grain: Grain) -> (usize, usiz
 #[test]
 fn acknowledged_records_are_never_lost_silently() {
     let grain = Grain { parts: 1, free: 2 };
-    let (named, lost) = explore(&options(32, 4096), &rounds_of_work(1), grain);
-    assert!(named > 200 && lost > 200, "{named} {lost}");
+    let (identified, lost) = explore(&options(32, 4096), &rounds_of_work(1), grain);
+    assert!(identified > 200 && lost > 200, "{identified} {lost}");
 }
 
 #[test]
 fn acknowledged_records_in_several_segments_are_never_lost_silently() {
     let grain = Grain { parts: 1, free: 1 };
-    let (named, lost) = explore(&options(4, 4096), &rolling_work(1), grain);
-    assert!(named > 200 && lost > 200, "{named} {lost}");
+    let (identified, lost) = explore(&options(4, 4096), &rolling_work(1), grain);
+    assert!(identified > 200 && lost > 200, "{identified} {lost}");
 }
 
 #[test]
 fn acknowledged_records_in_reused_segments_are_never_lost_silently() {
     let grain = Grain { parts: 1, free: 1 };
-    let (named, lost) = explore(&options(4, 4096), &work_on_used_segments(), grain);
-    assert!(named > 200 && lost > 200, "{named} {lost}");
+    let (identified, lost) = explore(&options(4, 4096), &work_on_used_segments(), grain);
+    assert!(identified > 200 && lost > 200, "{identified} {lost}");
 }

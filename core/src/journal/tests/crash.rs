@@ -14,7 +14,7 @@ pub(super) struct Cached {
     pub(super) durable: Disk,
     /// Written and not synced, oldest first.
     dirty: Vec<Atom>,
-    /// Written, but the sync failed: readable, not on the disk, and not covered by any later sync.
+    /// Written, but the sync failed: readable, not on the disk, and not persisted by any later sync.
     stranded: Vec<Atom>,
 }
 
@@ -73,16 +73,16 @@ impl Cached {
     /// All disk states that a crash may leave while `pending` operations are in progress.
     pub(super) fn crashes(&self, pending: &VecDeque<Output>, grain: Grain) -> Vec<Cached> {
         let mut states = Vec::new();
-        for created in 0..3 {
+        for progress in 0..3 {
             let mut base = self.clone();
             let mut atoms = Vec::new();
             for output in pending {
                 let Output::Disk { action, .. } = output else { continue };
                 match action {
-                    DiskAction::Create { file, size, head } => base.create_partly(*file, *size, head, created),
-                    DiskAction::Reuse { file, old, head } => base.reuse_partly(*file, *old, head, created),
+                    DiskAction::Create { file, size, head } => base.create_partly(*file, *size, head, progress),
+                    DiskAction::Reuse { file, old, head } => base.reuse_partly(*file, *old, head, progress),
                     DiskAction::Write { file, writes } => atoms.extend(torn(*file, writes, grain)),
-                    DiskAction::Remove { file } if created > 0 => {
+                    DiskAction::Remove { file } if progress > 0 => {
                         base.dirty.retain(|atom| atom.file != *file);
                         base.stranded.retain(|atom| atom.file != *file);
                         base.durable.perform(action);
@@ -92,26 +92,26 @@ impl Cached {
                 }
             }
             for kept in subsets(atoms.len(), grain.free) {
-                let mut process = base.clone();
-                process.dirty.extend(chosen(&atoms, &kept));
-                states.push(process);
+                let mut process_crash = base.clone();
+                process_crash.dirty.extend(kept_atoms(&atoms, &kept));
+                states.push(process_crash);
             }
-            let mut failed = base.clone();
-            failed.stranded.extend(atoms.iter().cloned());
-            states.push(failed);
+            let mut failed_sync = base.clone();
+            failed_sync.stranded.extend(atoms.iter().cloned());
+            states.push(failed_sync);
             let unsynced: Vec<Atom> = base.dirty.iter().cloned().chain(atoms).collect();
             for kept in subsets(unsynced.len(), grain.free) {
-                let mut power = Cached::after_power_loss(base.durable.clone());
-                for atom in chosen(&unsynced, &kept) {
-                    power.durable.write(atom.file, atom.offset, &atom.bytes);
+                let mut power_loss = Cached::after_power_loss(base.durable.clone());
+                for atom in kept_atoms(&unsynced, &kept) {
+                    power_loss.durable.write(atom.file, atom.offset, &atom.bytes);
                 }
-                states.push(power);
+                states.push(power_loss);
             }
-            let directories = |output: &Output| {
+            let changes_directory = |output: &Output| {
                 let Output::Disk { action, .. } = output else { return false };
                 matches!(action, DiskAction::Create { .. } | DiskAction::Reuse { .. } | DiskAction::Remove { .. })
             };
-            if !pending.iter().any(directories) {
+            if !pending.iter().any(changes_directory) {
                 break;
             }
         }
@@ -120,8 +120,8 @@ impl Cached {
 
     /// Simulates an interrupted file creation: the file is absent, has part of its header, or is complete but its
     /// completion was not reported.
-    fn create_partly(&mut self, file: FileId, size: u64, head: &Bytes, how_far: usize) {
-        let (size, head) = match how_far {
+    fn create_partly(&mut self, file: FileId, size: u64, head: &Bytes, progress: usize) {
+        let (size, head) = match progress {
             0 => return,
             1 => (head.len() as u64 / 2, head.slice(..head.len() / 4)),
             _ => (size, head.clone()),
@@ -132,8 +132,8 @@ impl Cached {
     }
 
     /// Simulates an interrupted reuse: the file has its old name, or has the new name and part of its header.
-    fn reuse_partly(&mut self, file: FileId, old: FileId, head: &Bytes, how_far: usize) {
-        let head = match how_far {
+    fn reuse_partly(&mut self, file: FileId, old: FileId, head: &Bytes, progress: usize) {
+        let head = match progress {
             0 => return,
             1 => head.slice(..head.len() / 4),
             _ => head.clone(),
@@ -163,13 +163,13 @@ impl Atom {
 fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
     let mut atoms = Vec::new();
     for (offset, bytes) in writes {
-        let starts_thing = |at: &usize| {
+        let is_boundary = |at: &usize| {
             let head = &bytes[*at..(*at + 4).min(bytes.len())];
             *at == 0 || head == b"ioRc" || head == b"ioId"
         };
-        let starts: Vec<usize> = (0..bytes.len()).step_by(8).filter(starts_thing).collect();
-        for (place, start) in starts.iter().enumerate() {
-            let end = starts.get(place + 1).copied().unwrap_or(bytes.len());
+        let starts: Vec<usize> = (0..bytes.len()).step_by(8).filter(is_boundary).collect();
+        for (position, start) in starts.iter().enumerate() {
+            let end = starts.get(position + 1).copied().unwrap_or(bytes.len());
             let length = end - start;
             for part in 0..grain.parts {
                 let range = start + length * part / grain.parts..start + length * (part + 1) / grain.parts;
@@ -183,11 +183,11 @@ fn torn(file: FileId, writes: &[(u64, Bytes)], grain: Grain) -> Vec<Atom> {
 /// All subsets of the first `free` of `count` atoms. The remaining atoms are included whenever the last free atom is.
 fn subsets(count: usize, free: usize) -> Vec<Vec<bool>> {
     let free = free.min(count);
-    let subset = |bits: usize| (0..count).map(|place| bits >> place.min(free.saturating_sub(1)) & 1 == 1).collect();
+    let subset = |bits: usize| (0..count).map(|atom| bits >> atom.min(free.saturating_sub(1)) & 1 == 1).collect();
     (0..1 << free).map(subset).collect()
 }
 
-fn chosen(atoms: &[Atom], kept: &[bool]) -> Vec<Atom> {
+fn kept_atoms(atoms: &[Atom], kept: &[bool]) -> Vec<Atom> {
     atoms.iter().zip(kept).filter(|(_, kept)| **kept).map(|(atom, _)| atom.clone()).collect()
 }
 
@@ -206,9 +206,9 @@ pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
     Span(options.seal_busy().0.div_ceil(2))
 }
 
-/// Writes the next of three blocks, or the seal.
+/// Writes the next of the snapshot's three blocks, or seals the snapshot after the last one.
 pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
-    match journal.draft().expect("one is being written").length {
+    match journal.draft().expect("a snapshot is being written").length {
         length @ (0 | 64) => journal.write_block(&[length as u8; 64], out),
         128 => journal.write_block(b"end", out),
         _ => journal.seal_snapshot(),
@@ -233,7 +233,7 @@ struct History {
 /// The recovered state that an undamaged journal with exactly these records must have.
 fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
     let mut entries: BTreeMap<Index, (View, Batch, bool)> = BTreeMap::new();
-    let mut last = Index(0);
+    let mut last_committed = Index(0);
     for record in records {
         match record {
             Record::Accepted { view, index, batch } => {
@@ -246,16 +246,16 @@ fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
                 entries.insert(*index, (View::ZERO, batch.clone(), true));
             }
             Record::CommitIndex { index } => {
-                last = last.max(*index);
+                last_committed = last_committed.max(*index);
                 entries.range_mut(..=*index).for_each(|(_, entry)| entry.2 = true);
             }
             Record::Whole => {}
         }
     }
-    (entries, last)
+    (entries, last_committed)
 }
 
-fn matches(recovered: &Recovered, records: &[Record]) -> bool {
+fn is_state_of(recovered: &Recovered, records: &[Record]) -> bool {
     let (mut entries, commit_index) = model(records);
     entries = entries.split_off(&recovered.base.next());
     recovered.commit_index == commit_index.max(recovered.base)
@@ -278,14 +278,15 @@ impl History {
         }
     }
 
-    /// Compares the recovered state with the history, and continues from there.
+    /// Compares the recovered state with the history, and drops from the history what the crash has lost.
     fn reopened(&mut self, recovered: &Recovered) {
-        assert!(!recovered.loss, "nothing rotted");
+        assert!(!recovered.loss, "nothing is corrupt");
         assert!(recovered.entries.iter().all(|entry| entry.unknown.is_none() && entry.certain), "{recovered:?}");
         assert!(self.based <= recovered.base && recovered.base <= self.drafted, "{recovered:?}");
         let snapshot = recovered.snapshot.map_or(Index::ZERO, |seal| seal.index);
-        assert_eq!(snapshot, recovered.base, "a snapshot that counts can be read");
-        let prefix = (self.vouched..=self.records.len()).find(|length| matches(recovered, &self.records[..*length]));
+        assert_eq!(snapshot, recovered.base, "the snapshot at the log's base is readable");
+        let prefix =
+            (self.vouched..=self.records.len()).find(|length| is_state_of(recovered, &self.records[..*length]));
         let Some(prefix) = prefix else {
             panic!("{recovered:#?}\nis no prefix of {:?} beyond {}", self.records, self.vouched)
         };
@@ -361,7 +362,7 @@ impl Explorer {
                         tickets.push_back((journal.ticket(), history.records.len(), history.wanted));
                     }
                     Some(Act::Idle) => {
-                        now = journal.deadline().expect("something is idle");
+                        now = journal.deadline().expect("the journal has deferred work");
                         journal.wake(now, &mut out);
                     }
                     None => break,
@@ -376,8 +377,8 @@ impl Explorer {
             }
             history.based = journal.take_sealed().map_or(history.based, |seal| seal.index);
             while tickets.front().is_some_and(|(ticket, ..)| journal.covers(*ticket)) {
-                let (_, records, promised) = tickets.pop_front().expect("just seen");
-                history.vouched = history.vouched.max(urgent(&history.records[..records]));
+                let (_, records, promised) = tickets.pop_front().expect("the queue is not empty");
+                history.vouched = history.vouched.max(acknowledged_count(&history.records[..records]));
                 history.promised = history.promised.max(promised);
             }
         }
@@ -387,12 +388,12 @@ impl Explorer {
 /// Number of records in the history that were recovered, not counting those added by this incarnation.
 fn recovered_length(recovered: &Recovered, history: &History) -> usize {
     let length =
-        (history.vouched..=history.records.len()).find(|length| matches(recovered, &history.records[..*length]));
-    length.expect("checked when it opened")
+        (history.vouched..=history.records.len()).find(|length| is_state_of(recovered, &history.records[..*length]));
+    length.expect("`History::reopened` has checked this")
 }
 
 /// Number of records that get acknowledged: all except trailing commit index records.
-fn urgent(records: &[Record]) -> usize {
+fn acknowledged_count(records: &[Record]) -> usize {
     records.iter().rposition(|record| !matches!(record, Record::CommitIndex { .. })).map_or(0, |last| last + 1)
 }
 
@@ -430,7 +431,7 @@ fn recovery_survives_repeated_crashes() {
     assert!(opened > 5000, "{opened}");
 }
 
-/// Segments of four records, so that every other round needs a new one.
+/// A workload for segments of four records: every other round needs a new segment.
 pub(super) fn rolling_work(first: u64) -> Vec<Act> {
     vec![
         Act::Append(vec![accepted(first, 1), accepted(first, 2), accepted(first, 3)]),
@@ -473,8 +474,9 @@ fn snapshot_and_log_survive_a_crash_at_every_operation() {
     let opened = Explorer::explore(&options(4, 4 << 10), vec![(work.clone(), fine)]);
     assert!(opened > 2000, "{opened}");
     let coarse = Grain { parts: 1, free: 2 };
-    let again = vec![Act::Append(vec![accepted(10, 16)]), Act::Snapshot(Index(15))];
-    let opened = Explorer::explore(&options(4, 4 << 10), vec![(work, coarse), (again, Grain { parts: 1, free: 1 })]);
+    let second_work = vec![Act::Append(vec![accepted(10, 16)]), Act::Snapshot(Index(15))];
+    let opened =
+        Explorer::explore(&options(4, 4 << 10), vec![(work, coarse), (second_work, Grain { parts: 1, free: 1 })]);
     assert!(opened > 5000, "{opened}");
 }
 
@@ -482,7 +484,7 @@ fn append(indexes: core::ops::Range<u64>) -> Act {
     Act::Append(indexes.map(|index| accepted(1, index)).collect())
 }
 
-/// Segments of four records, four of which reuse the file of an earlier one.
+/// A workload for segments of four records. Four segments reuse the file of an earlier segment.
 pub(super) fn work_on_used_segments() -> Vec<Act> {
     let mut work = vec![append(1..4), append(4..10), Act::Append(vec![commit_index(9)]), Act::Snapshot(Index(9))];
     work.extend([append(10..13), append(13..16), Act::Idle, append(16..17), Act::Append(vec![commit_index(16)])]);
@@ -497,8 +499,8 @@ fn a_reused_segment_yields_no_old_records() {
     let explored = Explorer::explore_all(&options(4, 4 << 10), vec![(work.clone(), fine)]);
     assert!(explored.opened > 2000 && explored.reused == 4, "{} {}", explored.opened, explored.reused);
     let coarse = Grain { parts: 1, free: 2 };
-    let again = vec![append(24..30), Act::Snapshot(Index(20)), append(30..36)];
-    let incarnations = vec![(work, coarse), (again, Grain { parts: 1, free: 1 })];
+    let second_work = vec![append(24..30), Act::Snapshot(Index(20)), append(30..36)];
+    let incarnations = vec![(work, coarse), (second_work, Grain { parts: 1, free: 1 })];
     let explored = Explorer::explore_all(&options(4, 4 << 10), incarnations);
     assert!(explored.opened > 5000, "{}", explored.opened);
 }

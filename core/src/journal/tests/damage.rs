@@ -1,6 +1,6 @@
 //! Damage to a closed log, from single bits to whole files. The journal must open and never return a record that was
-//! not written. Every lost record must be reported as unknown or covered by a loss. A second opening must recover the
-//! same state.
+//! not written. For every lost record, recovery must report an unknown record or a loss. A second opening must recover
+//! the same state.
 
 use super::*;
 
@@ -39,8 +39,8 @@ impl Disk {
     fn significant_bytes(&self) -> Vec<(FileId, u64)> {
         let segments = self.files.iter().filter(|(file, _)| **file != FileId::Identity);
         let bytes = segments.flat_map(|(file, bytes)| {
-            let telling = |place: &usize| bytes[*place] != 0 || place.is_multiple_of(97);
-            (0..bytes.len()).filter(telling).map(|place| (*file, place as u64))
+            let is_significant = |position: &usize| bytes[*position] != 0 || position.is_multiple_of(97);
+            (0..bytes.len()).filter(is_significant).map(|position| (*file, position as u64))
         });
         bytes.collect()
     }
@@ -72,33 +72,34 @@ pub(super) fn check_recovered(
     written: &[(Index, Batch)],
     damaged: &Recovered,
 ) -> Result<(), &'static str> {
-    let fail = |holds: bool, rule| if holds { Ok(()) } else { Err(rule) };
-    fail(damaged.identity == clean.identity, "the identity outlives any one damage")?;
-    fail(damaged.divergence.is_none(), "no divergence")?;
-    fail(damaged.commit_index <= clean.commit_index, "the commit index is true")?;
-    fail(damaged.commit_index == clean.commit_index || damaged.loss, "a commit index is not lost silently")?;
+    let ensure = |holds: bool, rule| if holds { Ok(()) } else { Err(rule) };
+    ensure(damaged.identity == clean.identity, "the identity outlives any one damage")?;
+    ensure(damaged.divergence.is_none(), "no divergence")?;
+    ensure(damaged.commit_index <= clean.commit_index, "the commit index is true")?;
+    ensure(damaged.commit_index == clean.commit_index || damaged.loss, "a commit index is not lost silently")?;
     for entry in &damaged.entries {
-        let written_here = |(_, found): &(View, Batch)| written.contains(&(entry.index, found.clone()));
-        fail(entry.accepted.as_ref().is_none_or(written_here), "no batch out of thin air")?;
-        let named_here = |unknown: Unknown| {
+        let was_written = |(_, found): &(View, Batch)| written.contains(&(entry.index, found.clone()));
+        ensure(entry.accepted.as_ref().is_none_or(was_written), "no batch out of thin air")?;
+        let digest_was_written = |unknown: Unknown| {
             written.iter().any(|(index, batch)| *index == entry.index && batch.digest() == unknown.digest)
         };
-        fail(entry.unknown.is_none_or(named_here), "no name out of thin air")?;
+        ensure(entry.unknown.is_none_or(digest_was_written), "no name out of thin air")?;
     }
-    for was in &clean.entries {
-        let (view, batch) = was.accepted.clone().expect("undamaged");
-        let Some(entry) = damaged.entries.iter().find(|entry| entry.index == was.index) else {
-            fail(damaged.loss, "an entry is not lost silently")?;
+    for original in &clean.entries {
+        let (view, batch) = original.accepted.clone().expect("undamaged");
+        let Some(entry) = damaged.entries.iter().find(|entry| entry.index == original.index) else {
+            ensure(damaged.loss, "an entry is not lost silently")?;
             continue;
         };
-        let same = entry.accepted.as_ref().is_some_and(|(_, found)| *found == batch);
-        let named = entry.unknown.as_ref().is_some_and(|unknown| unknown.digest == batch.digest());
-        let current = same && (entry.committed || entry.accepted.as_ref().is_some_and(|(found, _)| *found == view));
-        fail(current || named || damaged.loss && !entry.certain, "a newer record is not lost silently")?;
-        fail(!entry.committed || same, "an entry marked committed has the committed batch")?;
-        fail(!entry.committed || was.committed, "nothing becomes committed by damage")?;
+        let has_batch = entry.accepted.as_ref().is_some_and(|(_, found)| *found == batch);
+        let is_identified = entry.unknown.as_ref().is_some_and(|unknown| unknown.digest == batch.digest());
+        let is_current =
+            has_batch && (entry.committed || entry.accepted.as_ref().is_some_and(|(found, _)| *found == view));
+        ensure(is_current || is_identified || damaged.loss && !entry.certain, "a newer record is not lost silently")?;
+        ensure(!entry.committed || has_batch, "an entry marked committed has the committed batch")?;
+        ensure(!entry.committed || original.committed, "nothing becomes committed by damage")?;
         let known_committed = entry.committed || entry.unknown.is_some_and(|unknown| unknown.committed);
-        fail(known_committed || !was.committed || damaged.loss, "a commit is not lost silently")?;
+        ensure(known_committed || !original.committed || damaged.loss, "a commit is not lost silently")?;
     }
     Ok(())
 }
@@ -120,7 +121,7 @@ impl Subject {
         Self { options, disk, clean, written }
     }
 
-    /// Damages the disk, opens it, completes the opening, and opens it again. Returns whether the damage was noticed.
+    /// Damages the disk, runs the journal until it is ready, and reopens it. Returns whether the damage was noticed.
     fn check(&self, damages: &[Damage]) -> bool {
         let mut disk = self.disk.clone();
         damages.iter().for_each(|damage| disk.damage(damage));
@@ -128,9 +129,9 @@ impl Subject {
         if let Err(rule) = check_recovered(&self.clean, &self.written, &first.recovered) {
             panic!("{rule}: {damages:?}\n{:#?}\nbecame\n{:#?}", self.clean, first.recovered);
         }
-        let again = Harness::open(first.disk, &self.options).recovered;
-        let same = again.entries == first.recovered.entries && again.commit_index == first.recovered.commit_index;
-        assert!(same && again.loss == first.recovered.loss, "{damages:?}: {:#?}\nthen\n{again:#?}", first.recovered);
+        let second = Harness::open(first.disk, &self.options).recovered;
+        let same = second.entries == first.recovered.entries && second.commit_index == first.recovered.commit_index;
+        assert!(same && second.loss == first.recovered.loss, "{damages:?}: {:#?}\nthen\n{second:#?}", first.recovered);
         first.recovered != self.clean
     }
 }
@@ -139,8 +140,8 @@ impl Subject {
 fn any_flipped_bit_is_noticed_or_without_effect() {
     let subject = Subject::new();
     let mut noticed = 0;
-    for (place, (file, offset)) in subject.disk.significant_bytes().into_iter().enumerate() {
-        let damage = Damage::Flip { file, offset, bits: 1 << (place % 8) };
+    for (position, (file, offset)) in subject.disk.significant_bytes().into_iter().enumerate() {
+        let damage = Damage::Flip { file, offset, bits: 1 << (position % 8) };
         noticed += usize::from(subject.check(&[damage]));
     }
     assert!(noticed > 500, "{noticed}");
@@ -152,9 +153,9 @@ fn two_flipped_bits_are_noticed_too() {
     let bytes = subject.disk.significant_bytes();
     let mut noticed = 0;
     for pair in 0..3000_usize {
-        let damages = [pair * 7919, pair * 104_729 + 5].map(|place| {
-            let (file, offset) = bytes[place % bytes.len()];
-            Damage::Flip { file, offset, bits: 1 << (place % 8) }
+        let damages = [pair * 7919, pair * 104_729 + 5].map(|position| {
+            let (file, offset) = bytes[position % bytes.len()];
+            Damage::Flip { file, offset, bits: 1 << (position % 8) }
         });
         noticed += usize::from(subject.check(&damages));
     }

@@ -6,15 +6,15 @@ use crate::{
     journal::DISK_FULL_RETRY_INTERVAL,
 };
 
-const FILE: FileId = FileId::Snapshot(1);
+const SNAPSHOT_FILE: FileId = FileId::Snapshot(1);
 
 impl Harness {
-    /// Ends the oldest pending operation with an error.
+    /// Fails the oldest pending operation with `error`.
     fn fail(&mut self, error: DiskError) -> Result<Vec<Output>, Fault> {
         let Some(Output::Disk { op, .. }) = self.pending.pop_front() else { panic!("nothing is under way") };
         let mut out = Vec::new();
-        self.journal.complete(self.now, op, DiskResult::Failed(error), &mut out).map(|own| {
-            assert!(own);
+        self.journal.complete(self.now, op, DiskResult::Failed(error), &mut out).map(|is_journal_op| {
+            assert!(is_journal_op);
             out
         })
     }
@@ -35,7 +35,7 @@ impl Harness {
     }
 }
 
-fn file(harness: &Harness) -> Option<FileId> {
+fn pending_file(harness: &Harness) -> Option<FileId> {
     harness.pending.front().map(|output| match output {
         Output::Disk { action, .. } => action.file(),
         other => panic!("{other:?}"),
@@ -52,7 +52,7 @@ fn half_full() -> Harness {
         harness.flush();
         harness.step();
         harness.flush();
-        if file(&harness) == Some(FileId::Segment(2)) {
+        if pending_file(&harness) == Some(FileId::Segment(2)) {
             return harness;
         }
     }
@@ -64,7 +64,7 @@ fn records_wait_for_a_segment_until_disk_has_space() {
     let mut harness = half_full();
     let full = Note::DiskFull { file: FileId::Segment(2) };
     assert_eq!(harness.fail(DiskError::Full), Ok(vec![Output::Note(full)]));
-    let first = harness.now;
+    let blocked_at = harness.now;
     // The current segment still accepts records.
     let ticket = harness.journal.ticket();
     harness.settle();
@@ -74,15 +74,15 @@ fn records_wait_for_a_segment_until_disk_has_space() {
     }
     let ticket = harness.journal.ticket();
     harness.settle();
-    assert!(!harness.journal.covers(ticket) && harness.journal.waiting_since() == Some(first));
+    assert!(!harness.journal.covers(ticket) && harness.journal.waiting_since() == Some(blocked_at));
     for _ in 0..3 {
         let before = harness.now;
         harness.wake();
         assert!(harness.now >= before + DISK_FULL_RETRY_INTERVAL);
-        assert_eq!(file(&harness), Some(FileId::Segment(2)));
-        assert_eq!(harness.journal.waiting_since(), Some(first), "another attempt is not progress");
+        assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
+        assert_eq!(harness.journal.waiting_since(), Some(blocked_at), "another attempt is not progress");
         harness.fail(DiskError::Full).unwrap();
-        assert_eq!((file(&harness), harness.journal.waiting_since()), (None, Some(first)));
+        assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(blocked_at)));
     }
     harness.wake();
     harness.settle();
@@ -105,8 +105,11 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
             harness.pending.extend(out);
         }
         let mut out = harness.fail(DiskError::Full).unwrap();
-        assert_eq!(out.remove(0), Output::Note(Note::DiskFull { file: FILE }));
-        assert!(matches!(&out[..], [Output::Disk { action: DiskAction::Remove { file: FILE }, .. }]), "{out:?}");
+        assert_eq!(out.remove(0), Output::Note(Note::DiskFull { file: SNAPSHOT_FILE }));
+        assert!(
+            matches!(&out[..], [Output::Disk { action: DiskAction::Remove { file: SNAPSHOT_FILE }, .. }]),
+            "{out:?}"
+        );
         harness.pending.extend(out);
         harness.settle();
         assert!(harness.journal.take_lost_draft() && !harness.journal.take_lost_draft());
@@ -123,7 +126,7 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
     harness.snapshot(8);
     let segments =
         |harness: &Harness| harness.disk.files.keys().filter(|file| matches!(file, FileId::Segment(_))).count();
-    assert_eq!(segments(&harness), 4, "the one in use, the next one, and two to be used again");
+    assert_eq!(segments(&harness), 4, "the current segment, the next one, and two spares");
     harness.draft_snapshot(9);
     let out = harness.fail(DiskError::Full).unwrap();
     harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
@@ -132,7 +135,7 @@ fn a_full_disk_makes_the_journal_delete_spare_segments() {
     harness.idle();
     harness.rounds((11..=14).map(|index| accepted(1, index)));
     assert!(harness.disk.files.contains_key(&FileId::Segment(5)));
-    assert_eq!(harness.made, 4, "an old file was used again as the fifth segment");
+    assert_eq!(harness.made, 4, "an old file was reused as the fifth segment");
 }
 
 #[test]
@@ -148,11 +151,14 @@ fn removal_on_full_disk_is_retried() {
     let mut harness = Harness::running(Disk::formatted(), &options(32, 64 << 10));
     harness.draft_and_abandon();
     harness.step();
-    assert_eq!(file(&harness), Some(FILE));
+    assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
     harness.fail(DiskError::Full).unwrap();
-    assert_eq!(file(&harness), None, "the next attempt has to wait");
+    assert_eq!(pending_file(&harness), None, "the next attempt has to wait");
     harness.wake();
-    assert!(matches!(harness.pending.front(), Some(Output::Disk { action: DiskAction::Remove { file: FILE }, .. })));
+    assert!(matches!(
+        harness.pending.front(),
+        Some(Output::Disk { action: DiskAction::Remove { file: SNAPSHOT_FILE }, .. })
+    ));
     harness.settle();
     assert_eq!(harness.journal.deadline(), None);
 }
@@ -163,11 +169,11 @@ fn a_removal_that_failed_succeeds_once_there_is_space() {
     let creation = harness.pending.pop_back();
     harness.draft_and_abandon();
     harness.step();
-    assert_eq!(file(&harness), Some(FILE));
+    assert_eq!(pending_file(&harness), Some(SNAPSHOT_FILE));
     harness.fail(DiskError::Full).unwrap();
     harness.pending.extend(creation);
     harness.settle();
-    assert!(!harness.disk.files.contains_key(&FILE));
+    assert!(!harness.disk.files.contains_key(&SNAPSHOT_FILE));
 }
 
 #[test]
@@ -193,12 +199,12 @@ fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_i
     harness.append(accepted(1, 2));
     let ticket = harness.journal.ticket();
     harness.flush();
-    let first = harness.now;
+    let blocked_at = harness.now;
     for _ in 0..3 {
-        assert_eq!(file(&harness), Some(FileId::Segment(2)));
+        assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));
         harness.fail(DiskError::Full).unwrap();
         assert!(!harness.journal.ready() && !harness.journal.covers(ticket) && !harness.journal.wants_flush());
-        assert_eq!((file(&harness), harness.journal.waiting_since()), (None, Some(first)));
+        assert_eq!((pending_file(&harness), harness.journal.waiting_since()), (None, Some(blocked_at)));
         harness.wake();
     }
     harness.settle();

@@ -70,7 +70,7 @@ impl Disk {
                 self.files.insert(*file, Rc::new(bytes));
             }
             DiskAction::Reuse { file, old, head } => {
-                let content = self.files.remove(old).expect("only files that exist are used again");
+                let content = self.files.remove(old).expect("only existing files are reused");
                 self.files.insert(*file, content);
                 self.write(*file, 0, head);
             }
@@ -82,7 +82,7 @@ impl Disk {
             DiskAction::Remove { file } => {
                 self.files.remove(file);
             }
-            DiskAction::Read { .. } => unreachable!("only what is asked for is read"),
+            DiskAction::Read { .. } => unreachable!("these tests request no reads"),
         }
     }
 
@@ -101,7 +101,7 @@ fn configuration() -> Configuration {
     Configuration::new(draft).unwrap()
 }
 
-/// Room for `records` records and `bytes` in the data area.
+/// Options for segments that hold `records` records, in a data area of `bytes` bytes.
 fn options(records: u32, bytes: u64) -> JournalOptions {
     let data = super::segment::data_offset(records);
     JournalOptions {
@@ -137,7 +137,7 @@ impl Harness {
         Harness { journal, recovered, disk, now: Time(1), pending: VecDeque::new(), written: Vec::new(), made: 0 }
     }
 
-    /// Opens the journal and completes the opening.
+    /// Opens the journal and performs its disk operations until it is ready.
     fn running(disk: Disk, options: &JournalOptions) -> Harness {
         let mut harness = Harness::open(disk, options);
         harness.settle();
@@ -151,7 +151,7 @@ impl Harness {
         self.pending.extend(out);
     }
 
-    /// Performs the oldest pending operation and reports it.
+    /// Performs the oldest pending operation and reports its completion. Returns false if there is none.
     fn step(&mut self) -> bool {
         let Some(Output::Disk { op, action }) = self.pending.pop_front() else { return false };
         self.made += usize::from(matches!(action, DiskAction::Create { file: FileId::Segment(_), .. }));
@@ -162,7 +162,7 @@ impl Harness {
         true
     }
 
-    /// Flushes and performs operations until only work that waits for the idle time is left.
+    /// Flushes and performs operations until all remaining work is deferred to the idle timeout.
     fn settle(&mut self) {
         loop {
             while self.step() {}
@@ -173,7 +173,7 @@ impl Harness {
         }
     }
 
-    /// Lets the idle time pass.
+    /// Advances the clock from deadline to deadline, until the journal has no deferred work.
     fn idle(&mut self) {
         while let Some(due) = self.journal.deadline() {
             self.now = self.now.max(due);

@@ -11,8 +11,8 @@ use expect_test::{Expect, expect};
 
 const SLOTS: usize = 6;
 
-/// The identity file before an update that promises view 5, the writes of the update, and the file after it.
-fn update() -> (Disk, Vec<DiskAction>, JournalOptions) {
+/// The disk before an identity update that promises view 5, the writes of that update, and the journal's options.
+fn identity_update() -> (Disk, Vec<DiskAction>, JournalOptions) {
     let options = options(32, 4096);
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.journal.promise(view(2));
@@ -36,28 +36,31 @@ fn slots_of(action: &DiskAction) -> &[(u64, Bytes)] {
 
 #[test]
 fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
-    let (before, writes, options) = update();
+    let (before, writes, options) = identity_update();
     let mut opened = 0;
-    for done in 0..=2 {
+    for writes_done in 0..=2 {
         let mut base = before.clone();
-        writes[..done].iter().for_each(|action| base.perform(action));
+        writes[..writes_done].iter().for_each(|action| base.perform(action));
         // Each slot being written is old, new, or torn at one of these bytes.
-        let under_way: &[(u64, Bytes)] = writes.get(done).map_or(&[], slots_of);
+        let under_way: &[(u64, Bytes)] = writes.get(writes_done).map_or(&[], slots_of);
         let tears = [0, 5, 14, 40, 70, BLOCK];
         for state in 0..tears.len().pow(under_way.len() as u32) {
             let mut torn = base.clone();
-            for (place, (offset, bytes)) in under_way.iter().enumerate() {
-                let tear = tears[state / tears.len().pow(place as u32) % tears.len()];
+            for (position, (offset, bytes)) in under_way.iter().enumerate() {
+                let tear = tears[state / tears.len().pow(position as u32) % tears.len()];
                 torn.write(FileId::Identity, *offset, &bytes[..tear]);
             }
-            for rotten in 0..=SLOTS {
+            for corrupt_slot in 0..=SLOTS {
                 let mut disk = torn.clone();
-                if rotten < SLOTS {
-                    disk.write(FileId::Identity, (rotten * BLOCK) as u64 + 30, &[0xEE; 20]);
+                if corrupt_slot < SLOTS {
+                    disk.write(FileId::Identity, (corrupt_slot * BLOCK) as u64 + 30, &[0xEE; 20]);
                 }
                 let (_, recovered) = open(&mut disk, &options).unwrap();
                 let promised = recovered.identity.promised;
-                assert!(promised == view(5) || done < 2 && promised == view(2), "{promised} after {done} writes");
+                assert!(
+                    promised == view(5) || writes_done < 2 && promised == view(2),
+                    "{promised} after {writes_done} writes"
+                );
                 opened += 1;
             }
         }
@@ -67,14 +70,14 @@ fn interrupted_update_keeps_old_or_new_promise_despite_a_corrupt_slot() {
 
 #[test]
 fn identity_needs_two_matching_slots() {
-    let (mut disk, writes, options) = update();
+    let (mut disk, writes, options) = identity_update();
     writes.iter().for_each(|action| disk.perform(action));
-    for rotten in 0..1_u32 << SLOTS {
+    for damage_mask in 0..1_u32 << SLOTS {
         let mut damaged = disk.clone();
-        for slot in (0..SLOTS).filter(|slot| rotten >> slot & 1 == 1) {
+        for slot in (0..SLOTS).filter(|slot| damage_mask >> slot & 1 == 1) {
             damaged.write(FileId::Identity, (slot * BLOCK) as u64, &[0; BLOCK]);
         }
-        let left = SLOTS - rotten.count_ones() as usize;
+        let left = SLOTS - damage_mask.count_ones() as usize;
         match open(&mut damaged, &options) {
             Ok((_, recovered)) => assert!(left >= 2 && recovered.identity.promised == view(5)),
             Err(error) => assert_eq!((error, left < 2), (JournalError::IdentityUnreadable { readable: left }, true)),
@@ -85,17 +88,17 @@ fn identity_needs_two_matching_slots() {
 /// A slot left by an unfinished update must not form a pair with a slot of a later update that has the same counter.
 #[test]
 fn a_leftover_of_an_interrupted_update_is_never_paired() {
-    let (before, writes, options) = update();
-    for first in slots_of(&writes[0]) {
+    let (before, writes, options) = identity_update();
+    for leftover in slots_of(&writes[0]) {
         let mut disk = before.clone();
-        disk.write(FileId::Identity, first.0, &first.1);
+        disk.write(FileId::Identity, leftover.0, &leftover.1);
         let mut harness = Harness::open(disk, &options);
         assert_eq!(harness.recovered.identity.promised, view(2));
         harness.flush();
         while let Some(Output::Disk { action, .. }) = harness.pending.front() {
             if let DiskAction::Write { file: FileId::Identity, writes } = action {
                 // The counter is the first field of a slot.
-                assert!(writes.iter().all(|(_, slot)| slot[16] > first.1[16]));
+                assert!(writes.iter().all(|(_, slot)| slot[16] > leftover.1[16]));
                 for (offset, slot) in writes {
                     let mut torn = harness.disk.clone();
                     torn.write(FileId::Identity, *offset, slot);
@@ -119,9 +122,9 @@ fn promise_is_recovered_from_log_if_identity_is_outdated() {
     harness.rounds([accepted(7, 1)]);
     harness.idle();
     harness.disk.files.insert(FileId::Identity, old);
-    for damaged in [0, super::super::segment::slot_offset(0), super::super::segment::data_offset(32)] {
+    for offset in [0, super::super::segment::slot_offset(0), super::super::segment::data_offset(32)] {
         let mut disk = harness.disk.clone();
-        disk.write(FileId::Segment(1), damaged, &[0x55; 256]);
+        disk.write(FileId::Segment(1), offset, &[0x55; 256]);
         assert_eq!(Harness::open(disk, &options).recovered.identity.promised, view(7));
     }
 }
@@ -192,7 +195,7 @@ fn identity_opens_despite_unreadable_slots() {
     assert_eq!(error, JournalError::IdentityUnreadable { readable: 1 });
 }
 
-fn check(corrupt: impl FnOnce(&mut Disk), expected: Expect) {
+fn check_open_error(corrupt: impl FnOnce(&mut Disk), expected: Expect) {
     let options = options(32, 4096);
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1)]);
@@ -217,8 +220,8 @@ fn wrapped(error: &JournalError) -> String {
     text
 }
 
-/// Rewrites a block as another version would.
-fn of_another_version(block: &mut [u8]) {
+/// Changes the format version of a block, and updates its checksum.
+fn set_other_version(block: &mut [u8]) {
     block[8..12].copy_from_slice(&9_u32.to_le_bytes());
     let end = 16 + u32::from_le_bytes(block[12..16].try_into().unwrap()) as usize;
     let crc = crc32fast::hash(&block[8..end]);
@@ -227,21 +230,21 @@ fn of_another_version(block: &mut [u8]) {
 
 #[test]
 fn open_errors_state_cause_and_remedy() {
-    check(
+    check_open_error(
         |disk| disk.files.clear(),
         expect![[r#"
             the data directory is empty. If this member has served before, its disk is
             missing or not mounted: its cluster refuses it with an empty directory. Only a
             member of a new cluster is formatted, with --init"#]],
     );
-    check(
+    check_open_error(
         |disk| drop(disk.files.remove(&FileId::Identity)),
         expect![[r#"
             the data directory holds a log but no identity file, so the votes of this
             member are lost and it cannot rejoin. If the file was moved, put it back. Else
             the others go on without this member"#]],
     );
-    check(
+    check_open_error(
         |disk| {
             disk.write(FileId::Identity, 0, &[0; 5 * BLOCK]);
         },
@@ -250,25 +253,25 @@ fn open_errors_state_cause_and_remedy() {
             agree. The votes of this member are lost, and starting without them could lose
             data. Check the disk; the others go on without this member"#]],
     );
-    check(
+    check_open_error(
         |disk| disk.latent.push((FileId::Identity, 0, super::super::identity::FILE_BYTES)),
         expect![[r#"
             the identity file cannot be read: input/output error. Check the disk; the
             member starts again once the file is readable"#]],
     );
-    check(
-        |disk| of_another_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK]),
+    check_open_error(
+        |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK]),
         expect![[r#"
             identity has format 9, and this version of Ios reads format 8 only. Start the
             version of Ios that wrote it"#]],
     );
-    check(
-        |disk| of_another_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK]),
+    check_open_error(
+        |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK]),
         expect![[r#"
             log/00000001.seg has format 9, and this version of Ios reads format 8 only.
             Start the version of Ios that wrote it"#]],
     );
-    check(
+    check_open_error(
         |disk| {
             let mut other = Disk::default();
             format(NODE, DiskNonce(5), &configuration()).iter().for_each(|action| other.perform(action));

@@ -30,7 +30,7 @@ fn unknown_of(round: u64, index: u64, batch: Batch, committed: bool) -> StoredRe
     StoredRecord::Unknown { index: Index(index), unknown }
 }
 
-fn again(round: u64, index: u64, batch: Batch) -> Record {
+fn accepted_with(round: u64, index: u64, batch: Batch) -> Record {
     Record::Accepted { view: view(round), index: Index(index), batch }
 }
 
@@ -39,7 +39,7 @@ fn committed(index: u64, batch: Batch) -> Record {
 }
 
 /// Identifies a batch by the number that [`accepted`] gave it.
-fn name(batch: &Batch) -> u64 {
+fn batch_tag(batch: &Batch) -> u64 {
     batch.stamp().map_or(0, |stamp| stamp.time.0)
 }
 
@@ -51,7 +51,7 @@ fn describe(recovered: &Recovered) -> String {
     for entry in &recovered.entries {
         text += &format!("\n{}:", entry.index);
         if let Some((view, batch)) = &entry.accepted {
-            text += &format!(" {} in {view}{}", name(batch), if entry.committed { " committed" } else { "" });
+            text += &format!(" {} in {view}{}", batch_tag(batch), if entry.committed { " committed" } else { "" });
         }
         if let Some(unknown) = &entry.unknown {
             text += &format!(" unknown in {}{}", unknown.view, if unknown.committed { " committed" } else { "" });
@@ -170,7 +170,7 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
             1: 3001 in 3.n0 unknown in 2.n2 committed"#]],
     );
     check(
-        [unknown(2, 1, true), item(again(3, 1, batch(2001, 8)))],
+        [unknown(2, 1, true), item(accepted_with(3, 1, batch(2001, 8)))],
         expect![[r#"
             commit index 0
             1: 2001 in 3.n0 committed"#]],
@@ -201,11 +201,11 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
     );
 }
 
-/// Damages header and slot of one record of a sealed log, so that it cannot be identified.
-fn lose(disk: &mut Disk, segment: u64, records: u32, ordinal: u32) {
+/// Damages the header and the slot of one record of a sealed log, so that it cannot be identified.
+fn destroy_record(disk: &mut Disk, segment: u64, records: u32, ordinal: u32) {
     let file = FileId::Segment(segment);
-    let record = footprint(batch(1001, 8).bytes().len() as u64);
-    disk.write(file, data_offset(records) + u64::from(ordinal) * record + 70, b"rot");
+    let record_bytes = footprint(batch(1001, 8).bytes().len() as u64);
+    disk.write(file, data_offset(records) + u64::from(ordinal) * record_bytes + 70, b"rot");
     disk.write(file, slot_offset(ordinal) + 70, b"rot");
 }
 
@@ -215,7 +215,7 @@ fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_t
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4)]);
     harness.idle();
-    lose(&mut harness.disk, 1, 32, 1);
+    destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
@@ -254,7 +254,7 @@ fn corruption_after_repair_is_a_new_loss() {
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4), commit_index(4), accepted(1, 5)]);
     harness.idle();
-    lose(&mut harness.disk, 1, 32, 1);
+    destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
     harness.rounds([committed(1, batch(1001, 8)), committed(2, batch(1002, 8)), commit_index(4), Record::Whole]);
     let mut harness = harness.reopen(&options);
@@ -266,7 +266,7 @@ fn corruption_after_repair_is_a_new_loss() {
         4: 1004 in 1.n1 committed
         5: 1005 in 1.n1"#]]
     .assert_eq(&describe(&harness.recovered));
-    lose(&mut harness.disk, 1, 32, 2);
+    destroy_record(&mut harness.disk, 1, 32, 2);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 4, loss
@@ -292,7 +292,7 @@ fn a_whole_record_does_not_cover_its_own_incarnation() {
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
     harness.idle();
-    lose(&mut harness.disk, 1, 32, 1);
+    destroy_record(&mut harness.disk, 1, 32, 1);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
@@ -315,7 +315,7 @@ fn a_loss_among_the_newest_rounds_is_remembered() {
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
     harness.idle();
-    lose(&mut harness.disk, 1, 32, 2);
+    destroy_record(&mut harness.disk, 1, 32, 2);
     for _ in 0..3 {
         harness = harness.reopen(&options);
         assert_eq!(

@@ -25,20 +25,20 @@ enum Slot {
 const RECORDS: u32 = 32;
 
 /// Size in bytes of each record in these tests.
-fn record() -> u64 {
+fn record_bytes() -> u64 {
     footprint(batch(1001, 8).bytes().len() as u64)
 }
 
-/// Writes three rounds of one record each, and damages the second. If `later`, the third round remains, which proves
-/// that the second was durable. Otherwise the third round is removed.
-fn damaged(body: Body, slot: Slot, later: bool) -> Recovered {
+/// Writes three rounds of one record each, and damages the second. With `has_later_round`, the third round remains,
+/// which proves that the second was durable. Otherwise the third round is removed.
+fn recover_damaged(body: Body, slot: Slot, has_later_round: bool) -> Recovered {
     let options = options(RECORDS, 4096);
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3)]);
     harness.idle();
     let mut disk = harness.disk;
     let file = FileId::Segment(1);
-    let (record_at, slot_at) = (data_offset(RECORDS) + record(), slot_offset(1));
+    let (record_at, slot_at) = (data_offset(RECORDS) + record_bytes(), slot_offset(1));
     match body {
         Body::Good => {}
         Body::Payload => disk.write(file, record_at + HEADER as u64 + 3, b"rot"),
@@ -49,8 +49,8 @@ fn damaged(body: Body, slot: Slot, later: bool) -> Recovered {
         Slot::Blank => disk.write(file, slot_at, &[0; SLOT]),
         Slot::Unreadable => disk.write(file, slot_at + 70, b"rot"),
     }
-    if !later {
-        disk.write(file, record_at + record(), &vec![0; record() as usize]);
+    if !has_later_round {
+        disk.write(file, record_at + record_bytes(), &vec![0; record_bytes() as usize]);
         disk.write(file, slot_offset(2), &[0; SLOT]);
     }
     Harness::running(disk, &options).recovered
@@ -70,7 +70,7 @@ fn recovery_table_covers_all_combinations() {
     for body in [Body::Good, Body::Payload, Body::Header] {
         for slot in [Slot::Good, Slot::Blank, Slot::Unreadable] {
             for later in [false, true] {
-                let recovered = damaged(body, slot, later);
+                let recovered = recover_damaged(body, slot, later);
                 assert_eq!(describe(&recovered, 1), "kept");
                 let (second, third) = (describe(&recovered, 2), describe(&recovered, 3));
                 let (body, slot) = (format!("{body:?}"), format!("{slot:?}"));
@@ -114,8 +114,8 @@ fn a_torn_group_commit_loses_the_records_after_the_gap() {
     }
     harness.settle();
     let mut disk = harness.disk;
-    let second = data_offset(RECORDS) + 2 * record();
-    disk.write(FileId::Segment(1), second, &vec![0; record() as usize]);
+    let middle_offset = data_offset(RECORDS) + 2 * record_bytes();
+    disk.write(FileId::Segment(1), middle_offset, &vec![0; record_bytes() as usize]);
     let recovered = Harness::running(disk, &options).recovered;
     assert_eq!(recovered.commit_index, Index(0), "this commit index covers a lost record");
     assert_eq!(recovered.entries.len(), 2);

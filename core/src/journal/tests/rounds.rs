@@ -3,13 +3,13 @@
 use super::*;
 use crate::journal::{DurabilityTracker, Fact, extents, facts};
 
-fn writes(harness: &Harness) -> Vec<(FileId, usize)> {
-    let of = |output: &Output| match output {
+fn pending_writes(harness: &Harness) -> Vec<(FileId, usize)> {
+    let summarize = |output: &Output| match output {
         Output::Disk { action: DiskAction::Write { file, writes }, .. } => (*file, writes.len()),
         Output::Disk { action: DiskAction::Create { file, .. }, .. } => (*file, 0),
         output => panic!("{output:?}"),
     };
-    harness.pending.iter().map(of).collect()
+    harness.pending.iter().map(summarize).collect()
 }
 
 #[test]
@@ -22,11 +22,11 @@ fn one_group_commit_runs_at_a_time_and_the_next_takes_all_waiting_records() {
     harness.append(accepted(1, 3));
     assert!(!harness.journal.wants_flush(), "a round is under way");
     harness.flush();
-    assert_eq!(writes(&harness), [(FileId::Segment(1), 1)]);
-    assert!(harness.step() && harness.pending.is_empty(), "a completion starts no round");
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 1)]);
+    assert!(harness.step() && harness.pending.is_empty(), "a completion does not start the next round");
     assert!(harness.journal.wants_flush());
     harness.flush();
-    assert_eq!(writes(&harness), [(FileId::Segment(1), 1)], "two records in one piece");
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 1)], "two records in one piece");
 }
 
 #[test]
@@ -43,14 +43,14 @@ fn waiting_slots_are_written_with_a_group_commit() {
         slots.push(facts(*file, writes).iter().filter(|fact| matches!(fact, Fact::Slot { .. })).count());
         harness.settle();
     }
-    assert_eq!(slots, [0, 0, 0, 0, 4, 0, 0, 0, 4], "four quarters after the first of them was durable");
+    assert_eq!(slots, [0, 0, 0, 0, 4, 0, 0, 0, 4], "slots lag their first record by one seal interval");
     for index in 10..=150 {
         harness.append(accepted(1, index));
     }
     harness.settle();
     harness.append(accepted(1, 151));
     harness.flush();
-    assert_eq!(writes(&harness), [(FileId::Segment(1), 2)], "with this many waiting records, the time does not matter");
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 2)], "this many slots are written without delay");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn idle_slots_and_commit_indexes_are_written_after_the_idle_time() {
     harness.now = due;
     harness.journal.wake(due, &mut out);
     harness.pending.extend(out);
-    assert_eq!(writes(&harness), [(FileId::Segment(1), 2)]);
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(1), 2)]);
     harness.settle();
     harness.idle();
     assert_eq!(
@@ -97,11 +97,11 @@ fn next_segment_is_preallocated_at_half_full() {
     harness.append(Record::Accepted { view: view(1), index: Index(1), batch: batch(1, 40_000) });
     harness.flush();
     harness.step();
-    assert_eq!(writes(&harness), [(FileId::Segment(2), 0)]);
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(2), 0)]);
     assert_eq!(harness.journal.waiting_since(), None);
 }
 
-/// Snapshots seldom end where segments do: for a while no file is freed, then two at once.
+/// Snapshots seldom align with segment boundaries, so no file is freed for a while, and then two are freed at once.
 #[test]
 fn a_compacted_log_reuses_its_old_segments() {
     for interval in 2..=8 {
@@ -127,7 +127,7 @@ fn waiting_for_a_new_segment_counts_from_when_it_is_needed() {
     harness.append(Record::Accepted { view: view(1), index: Index(5), batch: batch(1, 40_000) });
     harness.now = Time(1_000_000_000);
     harness.flush();
-    assert_eq!(writes(&harness), [(FileId::Segment(2), 0)]);
+    assert_eq!(pending_writes(&harness), [(FileId::Segment(2), 0)]);
     assert_eq!(harness.journal.waiting_since(), Some(harness.now));
     harness.settle();
     assert_eq!(harness.journal.waiting_since(), None);
@@ -139,29 +139,29 @@ fn tracker_withholds_records_until_identity_is_durable() {
     let options = options(32, 64 << 10);
     let mut harness = Harness::running(Disk::formatted(), &options);
     harness.rounds([accepted(1, 1)]);
-    let mut witness = DurabilityTracker::default();
+    let mut tracker = DurabilityTracker::default();
     let mut harness = Harness::open(harness.disk, &options);
     harness.flush();
-    let mut log = Vec::new();
+    let mut accepted_counts = Vec::new();
     while let Some(Output::Disk { action, .. }) = harness.pending.front() {
-        let facts = witness.durable(action, |_| {});
-        log.push(facts.iter().filter(|fact| matches!(fact, Fact::Accepted { .. })).count());
+        let facts = tracker.durable(action, |_| {});
+        accepted_counts.push(facts.iter().filter(|fact| matches!(fact, Fact::Accepted { .. })).count());
         harness.step();
     }
     // The four operations: create the segment, write the copies, and write each half of the identity.
-    assert_eq!(log, [0, 0, 0, 1]);
+    assert_eq!(accepted_counts, [0, 0, 0, 1]);
     harness.append(accepted(2, 1));
     harness.flush();
     let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("a round") };
     let digest = batch(2001, 8).digest();
-    assert!(witness.durable(action, |_| {}).contains(&Fact::Accepted { view: view(2), index: Index(1), digest }));
+    assert!(tracker.durable(action, |_| {}).contains(&Fact::Accepted { view: view(2), index: Index(1), digest }));
     let DiskAction::Write { file, writes } = action else { panic!("a write") };
     for extent in extents(*file, writes) {
-        let alone =
+        let extent_bytes =
             |bytes: &Bytes, at: u64| bytes.slice((extent.offset - at) as usize..).slice(..extent.length as usize);
-        let within = |(at, bytes): &&(u64, Bytes)| (*at..*at + bytes.len() as u64).contains(&extent.offset);
-        let (at, bytes) = writes.iter().find(within).expect("an extent is part of a write");
-        let again = extents(*file, &[(extent.offset, alone(bytes, *at))]);
-        assert_eq!(again, [extent]);
+        let contains_extent = |(at, bytes): &&(u64, Bytes)| (*at..*at + bytes.len() as u64).contains(&extent.offset);
+        let (at, bytes) = writes.iter().find(contains_extent).expect("an extent is part of a write");
+        let reparsed = extents(*file, &[(extent.offset, extent_bytes(bytes, *at))]);
+        assert_eq!(reparsed, [extent]);
     }
 }

@@ -1,9 +1,9 @@
-//! An index of intervals of keys: finds the watches that a change affects.
+//! An index of key intervals: finds the watches that a change affects.
 //!
 //! It is an implicit interval tree. The intervals are sorted by their first key, and the middle of each slice is the
 //! root of that slice's subtree. Each root stores which interval in its subtree ends last, so a search skips all
-//! subtrees that end before the key. New intervals wait in a short unsorted list, because each rebuild takes time in
-//! proportion to the whole index.
+//! subtrees that end before the key. New intervals wait in a short unsorted list, because each rebuild takes time
+//! proportional to the size of the whole index.
 
 use crate::service::KeyRange;
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -25,7 +25,7 @@ impl<W: Copy> Interval<W> {
         self.keys.end.as_deref().is_none_or(|end| key < end)
     }
 
-    fn find(&mut self, search: u64, key: &[u8], visit: &mut impl FnMut(W)) {
+    fn visit_if_new_match(&mut self, search: u64, key: &[u8], visit: &mut impl FnMut(W)) {
         if self.found_in < search && *self.keys.first <= *key && self.ends_after(key) {
             self.found_in = search;
             self.watchers.iter().for_each(|watcher| visit(*watcher));
@@ -33,8 +33,9 @@ impl<W: Copy> Interval<W> {
     }
 }
 
+/// Maps key intervals to their watchers. Invariants:
 /// - `sorted` is ordered by interval and has no duplicates.
-/// - `recent` has no interval that `sorted` has.
+/// - No interval is in both `recent` and `sorted`.
 #[derive(Clone, Debug)]
 pub(super) struct KeyIndex<W> {
     sorted: Vec<Interval<W>>,
@@ -98,29 +99,29 @@ impl<W: Ord + Copy> KeyIndex<W> {
         // The old part is already sorted, which makes this sort fast.
         self.sorted.sort_by(|one, other| one.keys.cmp(&other.keys));
         self.empty = 0;
-        self.measure(0, self.sorted.len());
+        self.compute_farthest(0, self.sorted.len());
     }
 
     /// Sets `farthest` for the subtree `begin..end`, and for every subtree within it.
-    fn measure(&mut self, begin: usize, end: usize) -> Option<usize> {
+    fn compute_farthest(&mut self, begin: usize, end: usize) -> Option<usize> {
         if begin == end {
             return None;
         }
         let middle = begin.midpoint(end);
-        let parts = [Some(middle), self.measure(begin, middle), self.measure(middle + 1, end)];
+        let candidates = [Some(middle), self.compute_farthest(begin, middle), self.compute_farthest(middle + 1, end)];
         let end_of = |position: &usize| self.sorted[*position].keys.end.as_ref();
-        let farthest = parts.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
+        let farthest = candidates.into_iter().flatten().max_by(|one, other| match (end_of(one), end_of(other)) {
             (Some(one), Some(other)) => one.cmp(other),
             (one, other) => one.is_none().cmp(&other.is_none()),
         });
-        let farthest = farthest.expect("the middle is one of them");
+        let farthest = farthest.expect("the middle is always a candidate");
         self.sorted[middle].farthest = farthest;
         Some(farthest)
     }
 }
 
 /// A search that reports each interval only once. Many keys may change at one revision, and many watchers may share an
-/// interval, so one result for each key and watcher could exceed all memory.
+/// interval, so one result for each pair of key and watcher could exhaust memory.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
 }
@@ -130,7 +131,7 @@ impl<W: Ord + Copy> Search<'_, W> {
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         self.find_in(0, self.index.sorted.len(), key, visit);
         let search = self.index.searches;
-        self.index.recent.iter_mut().for_each(|interval| interval.find(search, key, visit));
+        self.index.recent.iter_mut().for_each(|interval| interval.visit_if_new_match(search, key, visit));
     }
 
     fn find_in(&mut self, begin: usize, end: usize, key: &[u8], visit: &mut impl FnMut(W)) {
@@ -145,7 +146,7 @@ impl<W: Ord + Copy> Search<'_, W> {
         let search = self.index.searches;
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
-            root.find(search, key, visit);
+            root.visit_if_new_match(search, key, visit);
             self.find_in(middle + 1, end, key, visit);
         }
     }
@@ -186,10 +187,10 @@ mod tests {
             search.find(&key, &mut |watcher| found.push(watcher));
             search.find(&key, &mut |watcher| panic!("watcher {watcher} is found twice"));
             found.sort_unstable();
-            let has =
+            let contains_key =
                 |keys: &KeyRange| keys.first[..] <= key[..] && keys.end.as_ref().is_none_or(|end| key[..] < end[..]);
             let mut expected: Vec<u32> =
-                list.iter().filter(|(keys, _)| has(keys)).map(|(_, watcher)| *watcher).collect();
+                list.iter().filter(|(keys, _)| contains_key(keys)).map(|(_, watcher)| *watcher).collect();
             expected.sort_unstable();
             assert_eq!(found, expected, "step {step}");
         }

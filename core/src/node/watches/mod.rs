@@ -3,15 +3,15 @@
 //! A watch is a position in the service's history, not a queue. So a slow client costs no memory, and a watch survives
 //! a restored snapshot. It is in one of two states:
 //! - **Synced**: the client has every event so far. Each change of the service is looked up in an index of watched
-//!   keys, and a watch that it affects falls behind at the revision of that change.
-//! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, in turn with
-//!   other watches, while the client has credit left and its send buffer is not full.
+//!   keys. An affected watch becomes *behind*, starting at the revision of that change.
+//! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
+//!   among the watches, while the client has credit left and its send buffer is not full.
 //!
 //! # Guarantees
-//! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the one
-//!   before has ended. `next` never passes a revision that is only partly sent.
+//! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
+//!   previous one ended. `next` never passes a revision that is only partly sent.
 //! - *No gaps*: a watch is synced only if the last read reached the end of the history. Each later change is looked up
-//!   in the index before the next read. If the history no longer has all changes to look up, all watches fall behind.
+//!   in the index before the next read. If some of those changes are already compacted, all watches fall behind.
 //! - *Accurate progress*: `next` is sent together with, or after, all events before it.
 //! - *No silent stall*: a watch is refused if its events are compacted, or if its member has not followed the log for
 //!   an election timeout. Its client then continues at another member. A stale watch is kept even if its member does
@@ -42,7 +42,7 @@ const BYTES_MAX: usize = 256 << 20;
 const WATCH_BYTES: usize = 400;
 /// Maximum bytes of events in one response. The events of the last revision may exceed the limit.
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
-/// Bytes of events that fit into a frame, beside its head and header. A watch that needs more is refused.
+/// Bytes of events that fit into a frame, after its head and header. A watch that needs more is refused.
 const EVENTS_MAX: usize = ClientResponse::FRAME_MAX - 1024;
 /// Maximum bytes of events in one step.
 const BYTES_PER_STEP: usize = 1 << 20;
@@ -57,6 +57,7 @@ const PROGRESS_INTERVAL: Span = Span::secs(1);
 /// A connection and the tag of a watch on it.
 type WatchId = (ConnectionId, u64);
 
+/// All watches of a node. Invariants:
 /// - `queue` contains the watches with `is_queued`. Each of them has something to send, unless its client is slow.
 /// - `bytes` is the sum of the watches' weights.
 /// - Every change up to `seen` was looked up in `index`.
@@ -93,7 +94,7 @@ struct Watch {
     offset: u64,
     is_behind: bool,
     is_queued: bool,
-    /// A response is due even without events.
+    /// Whether a response must be sent even if there are no events.
     is_response_due: bool,
     /// The flow-control credit in bytes. A large revision may make it negative.
     credit: i64,
@@ -140,7 +141,7 @@ impl Watches {
 
     // ---- Requests.
 
-    /// Adds a watch. Its first response follows at the end of the loop iteration.
+    /// Adds a watch. Its first response is sent at the end of the loop iteration.
     pub fn add<S: Service>(
         &mut self,
         service: &S,
@@ -232,7 +233,7 @@ impl Watches {
         }
     }
 
-    // ---- Changes of the service.
+    // ---- Changes to the service's state.
 
     /// Finds the watches that the latest changes affect.
     #[inline]
@@ -353,8 +354,8 @@ impl Watches {
         }
     }
 
-    /// Sends a progress notification to a synced watch once the last revision that its client knows is in the older
-    /// half of the history. So after a reconnect the client can resume from a revision that is not compacted. The
+    /// Sends a progress notification to a synced watch once the last revision reported to its client is in the
+    /// older half of the history. So after a reconnect the client can resume from a revision that is not compacted. The
     /// number of these notifications grows only with the logarithm of the number of changes.
     fn report_progress<S: Service>(&mut self, service: &S) {
         let middle = Revision(service.oldest().0.midpoint(self.seen.0));

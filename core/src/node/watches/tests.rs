@@ -20,7 +20,7 @@ struct Changes {
     oldest: Revision,
 }
 
-const ALL: Bytes = Bytes::from_static(&[0, 0xff]);
+const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
 
 impl Changes {
     fn write(&mut self, pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) {
@@ -140,21 +140,21 @@ impl World {
     }
 
     fn watch(&mut self, tag: u64, from: Revision) {
-        let (first, last) = (self.key(), self.key());
+        let (first, end) = (self.key(), self.key());
         let id = (ConnectionId(tag % 3), tag);
-        let request = Bytes::from(vec![first[0], last[0]]);
+        let request = Bytes::from(vec![first[0], end[0]]);
         let credit = self.draw(2000) as u32;
         self.watches.add(&self.service, id, Caller::ANONYMOUS, &request, from, credit).unwrap();
         let is_slow = self.clients.iter().any(|(other, client)| other.0 == id.0 && client.is_slow);
-        self.clients.insert(id, Client { keys: (first, last), next: from, is_slow });
+        self.clients.insert(id, Client { keys: (first, end), next: from, is_slow });
     }
 
     /// The events before revision `next` that a client has not received.
-    fn missing(&self, client: &Client, next: Revision) -> Vec<Change> {
-        let (first, last) = &client.keys;
-        let wanted =
-            |(revision, key, _): &&Change| (client.next..next).contains(revision) && (first..last).contains(&key);
-        self.service.history.iter().filter(wanted).cloned().collect()
+    fn missing_events(&self, client: &Client, next: Revision) -> Vec<Change> {
+        let (first, end) = &client.keys;
+        let is_missing =
+            |(revision, key, _): &&Change| (client.next..next).contains(revision) && (first..end).contains(&key);
+        self.service.history.iter().filter(is_missing).cloned().collect()
     }
 
     fn serve(&mut self) {
@@ -169,8 +169,8 @@ impl World {
                     let client = &self.clients[&(connection, tag)];
                     assert_eq!(from, client.next);
                     assert!(!client.is_slow, "a slow client gets nothing");
-                    assert!(next >= client.next, "the progress of {tag} went back");
-                    assert_eq!(decode(&payload), self.missing(client, next), "watch {tag} until {next}");
+                    assert!(next >= client.next, "the progress of watch {tag} went backwards");
+                    assert_eq!(decode(&payload), self.missing_events(client, next), "watch {tag} until {next}");
                     self.clients.get_mut(&(connection, tag)).unwrap().next = next;
                     self.counts[usize::from(payload.is_empty())] += 1;
                 }
@@ -196,7 +196,7 @@ impl World {
                 self.service.oldest = Revision(oldest + self.draw(self.service.revision().0 - oldest + 1));
             }
             12 if self.draw(10) == 0 => {
-                // A snapshot replaces the state by a later one.
+                // A snapshot replaces the state with a later one.
                 (0..9).for_each(|_| self.write());
                 self.counts[3] += 1;
             }
@@ -241,7 +241,7 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
             world.serve();
         }
         for client in world.clients.values() {
-            assert_eq!(world.missing(client, Revision(u64::MAX)), []);
+            assert_eq!(world.missing_events(client, Revision(u64::MAX)), []);
         }
         counts = core::array::from_fn(|position| counts[position] + world.counts[position]);
         (0..3).for_each(|connection| world.watches.forget(ConnectionId(connection)));
@@ -253,7 +253,7 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
 #[test]
 fn identical_watches_share_event_buffers() {
     let mut world = World::new(1);
-    let request = ALL;
+    let request = ALL_KEYS;
     for tag in 0..3 {
         world
             .watches
@@ -289,7 +289,7 @@ fn watches_time_out_without_leader() {
 #[test]
 fn oversized_revision_cancels_watch() {
     let mut world = World::new(1);
-    let request = ALL;
+    let request = ALL_KEYS;
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, Revision(1), 1000).unwrap();
     world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
     world.watches.observe_changes(&world.service);
@@ -309,16 +309,16 @@ fn compaction_triggers_progress_notification() {
     (0..20).for_each(|_| world.write());
     let from = world.service.revision().next();
     world.watches.add(&world.service, (ConnectionId(1), 7), Caller::ANONYMOUS, &request, from, 1000).unwrap();
-    let mut responses = |world: &mut World, at| {
+    let mut count_responses = |world: &mut World, at| {
         out.clear();
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, Time::ZERO + Span::secs(at), true, Span::secs(1), &mut out);
         world.watches.serve(&world.service, &mut out);
         out.len()
     };
-    assert_eq!(responses(&mut world, 10), 1, "the watch is open");
+    assert_eq!(count_responses(&mut world, 10), 1, "the watch is open");
     (0..5).for_each(|_| world.write());
-    assert_eq!(responses(&mut world, 20), 0, "there is much history before it");
+    assert_eq!(count_responses(&mut world, 20), 0, "the reported revision is still in the newer half of the history");
     world.service.oldest = world.service.revision;
-    assert_eq!(responses(&mut world, 30), 1, "after a reconnect, the old revision would be compacted");
+    assert_eq!(count_responses(&mut world, 30), 1, "after a reconnect, the old revision would be compacted");
 }

@@ -7,8 +7,8 @@
 //! ```text
 //!          sequence <= mark              mark < sequence <= mark + 64          beyond
 //!   ------------------------------|------------------------------------|------------------
-//!    Stale: the client acked that  new: execute, keep the reply         OutOfWindow
-//!    it needs no answer            seen: return the kept reply
+//!    Stale: the client has acked;  new: execute, keep the reply         OutOfWindow
+//!    no answer is needed           seen: return the kept reply
 //!                                ^
 //!                                mark: the highest `acked` received; it never decreases
 //! ```
@@ -29,10 +29,10 @@
 //!
 //! **Brief replies.** Once [`CACHED_REPLY_BYTES_MAX`] is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::abridge`]) are kept. The rule: *every copy of a request gets the revision of
-//! the one execution, and either its reply or the brief form of it.* So a client that repeats a request learns that it
-//! is done, and never gets a wrong result. The brief form is made when the request is executed, from the reply alone. A
-//! form made later, or from the current state, could differ between replicas, and from the first answer. The free space
-//! is part of the replicated state, so all replicas abridge the same replies.
+//! its single execution, and either the full or the brief reply.* So a client that repeats a request learns that it was
+//! executed, and never gets a wrong result. The brief form is built at execution, from the reply alone. A brief
+//! form built later, or from the current state, could differ between replicas, and from the first answer. The free
+//! space is part of the replicated state, so all replicas abridge the same replies.
 
 mod counting;
 mod replies;
@@ -78,7 +78,7 @@ pub enum CommandResult {
     Reply {
         /// The revision of its change, or the current revision if it changed nothing.
         revision: Revision,
-        /// The service's reply, or its brief form if this is a duplicate request.
+        /// The service's reply, or possibly its brief form if this is a duplicate request.
         payload: Bytes,
         /// Whether this copy of the command was executed, rather than an earlier copy.
         first: bool,
@@ -319,8 +319,8 @@ impl<S: Service> Machine<S> {
         self.service.revision()
     }
 
-    /// A hash of the whole state, equal on replicas that have applied the same batches. Takes constant time for any
-    /// size of the state.
+    /// A hash of the whole state, equal on replicas that have applied the same batches. Takes constant time,
+    /// whatever the state's size.
     pub fn state_hash(&self) -> u64 {
         let state = combine(self.service.fingerprint(), self.sessions.fingerprint(), self.log_time, self.revision());
         self.origin.hash_with(self.counting.hash_with(state))
@@ -475,7 +475,7 @@ fn push_words<const N: usize>(part: &mut Vec<u8>, words: [u64; N]) {
     part.extend_from_slice(word_bytes(words).as_flattened());
 }
 
-/// The first `N` integers in `bytes`, and the rest.
+/// Splits `bytes` into its first `N` little-endian integers and the remaining bytes.
 fn words<const N: usize>(mut bytes: &[u8]) -> Option<([u64; N], &[u8])> {
     let mut words = [0; N];
     for word in &mut words {

@@ -13,15 +13,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// acknowledged mark.
 pub const IN_FLIGHT_MAX: usize = 64;
 
-/// The longest reply, in bytes, that is stored in its slot without an allocation. So there is always room for a brief
-/// form.
+/// The longest reply, in bytes, that is stored in its slot without an allocation. The brief form of a reply
+/// therefore always fits.
 const INLINE_MAX: usize = BRIEF_MAX;
 
 /// The replies above the acknowledged mark.
 ///
 /// - `slots[i]` belongs to sequence number `mark + 1 + i`; the last slot is never empty.
 /// - There are at most [`IN_FLIGHT_MAX`] slots; a client that waits for each answer uses one.
-/// - `sum` is the sum of the hashes in `slots`, `shared_bytes` the total length of its long replies.
+/// - `sum` is the sum of the hashes in `slots`, `shared_bytes` the total length of the long replies in `slots`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Replies {
     mark: Sequence,
@@ -175,7 +175,7 @@ impl Replies {
         true
     }
 
-    /// The first kept reply after `after`.
+    /// The first cached reply with a sequence number above `after`.
     pub fn next_kept(&self, after: Sequence) -> Option<(Sequence, Revision, &Payload)> {
         let first = usize::try_from(after.0.saturating_sub(self.mark.0)).unwrap_or(usize::MAX);
         let mut kept = self.slots.iter().enumerate().skip(first).filter_map(|(at, slot)| Some((at, slot.as_ref()?)));

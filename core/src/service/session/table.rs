@@ -15,7 +15,7 @@ use core::ops::Bound;
 /// Maximum number of open sessions. Each takes about 4 KiB if its reply window is full of short replies.
 pub const SESSIONS_MAX: usize = 1 << 16;
 
-/// Maximum bytes of long replies kept over all sessions.
+/// Maximum bytes of long replies cached across all sessions.
 pub const CACHED_REPLY_BYTES_MAX: usize = 64 << 20;
 
 /// The open sessions.
@@ -68,7 +68,7 @@ impl CapturedSession {
         (self.id, self.active, self.replies.mark())
     }
 
-    /// The first kept reply after `after`.
+    /// The first cached reply with a sequence number above `after`.
     pub fn reply(&self, after: Sequence) -> Option<(Sequence, Revision, &Payload)> {
         self.replies.next_kept(after)
     }
@@ -178,7 +178,8 @@ impl Sessions {
         self.capture = None;
     }
 
-    /// The next session as it was when the snapshot started. The copy is cheap, because long replies are shared.
+    /// Copies the next session into `taken`, as it was when the snapshot started. The copy is cheap, because long
+    /// replies are shared.
     pub fn snapshot_next(&mut self, taken: &mut Option<CapturedSession>) -> Captured {
         let Some(capture) = &mut self.capture else { return Captured::End };
         let first = |from: Bound<&SessionId>| self.open.range((from, Bound::Unbounded)).next();
@@ -207,7 +208,7 @@ impl Sessions {
         true
     }
 
-    /// Restores a reply of the session restored last. Returns false if the reply is invalid for that session.
+    /// Restores a reply of the most recently restored session. Returns false if the reply is invalid for that session.
     pub fn restore_reply(&mut self, sequence: Sequence, revision: Revision, reply: &[u8]) -> bool {
         let room = CACHED_REPLY_BYTES_MAX - self.kept_bytes;
         let Some((id, active)) = self.open.last_key_value().map(|(id, session)| (*id, session.active)) else {

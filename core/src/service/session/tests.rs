@@ -1,5 +1,5 @@
-//! Tests of exactly-once execution: duplicates, the acknowledged mark, expiry by log time, and limits, with whole
-//! batches.
+//! Tests of exactly-once execution: duplicates, the acknowledged mark, expiry by log time, and limits. The tests
+//! apply whole batches.
 
 use super::*;
 use crate::{
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const TTL: Span = Span(100);
 
-/// A machine with its log, and its sessions by number.
+/// A machine with its log. Tests refer to a session by its position in `sessions`.
 struct Log {
     machine: Machine<Tape>,
     index: u64,
@@ -25,7 +25,7 @@ struct Log {
 }
 
 impl Log {
-    /// A log whose first batches open this many sessions at log time zero.
+    /// A log whose first batches open `sessions` sessions at log time zero.
     fn new(sessions: usize) -> Self {
         let mut log = Self { machine: Machine::new(Tape::default(), TTL), index: 0, sessions: vec![], notes: vec![] };
         for _ in 0..sessions {
@@ -42,10 +42,10 @@ impl Log {
     }
 
     fn apply(&mut self, stamp: u64, commands: &[Command]) -> Vec<CommandResult> {
-        self.apply_of(Stamp::without_leader(Time(stamp)), commands)
+        self.apply_stamped(Stamp::without_leader(Time(stamp)), commands)
     }
 
-    fn apply_of(&mut self, stamp: Stamp, commands: &[Command]) -> Vec<CommandResult> {
+    fn apply_stamped(&mut self, stamp: Stamp, commands: &[Command]) -> Vec<CommandResult> {
         let mut batch = BatchBuilder::default();
         commands.iter().for_each(|command| batch.push(command));
         self.apply_batch(&batch.finish(stamp))
@@ -62,7 +62,7 @@ impl Log {
             .into_iter()
             .map(|output| match output {
                 Output::Note(note) => note,
-                other => panic!("the machine only takes notes: {other:?}"),
+                other => panic!("the machine outputs only trace events: {other:?}"),
             })
             .collect();
         answers
@@ -79,7 +79,7 @@ impl Log {
         Command::Request { session, sequence: Sequence(sequence), acked: Sequence(acked), payload }
     }
 
-    fn one(&mut self, command: Command) -> CommandResult {
+    fn apply_one(&mut self, command: Command) -> CommandResult {
         self.apply(self.machine.log_time().0, &[command]).remove(0)
     }
 
@@ -112,7 +112,7 @@ fn replies_of_any_length_are_repeated_byte_for_byte() {
     for (sequence, hundreds) in [(1, 0), (2, 1), (3, 0), (4, 255)] {
         let request = log.long_request(0, sequence, 0, hundreds);
         let answers = log.apply(0, &[request.clone(), request.clone()]);
-        let later = log.one(request);
+        let later = log.apply_one(request);
         let payload = |answer: &CommandResult| match answer {
             CommandResult::Reply { payload, .. } => payload.clone(),
             other => panic!("{other:?}"),
@@ -130,16 +130,16 @@ fn a_window_of_requests_executes_in_any_order_and_each_once() {
     let order: Vec<u64> = (0..window).map(|step| step * 5 % window + 1).collect();
     for (nth, &sequence) in (1..).zip(&order) {
         let request = log.request(0, sequence, 0);
-        assert_eq!(log.one(request), reply(nth, true));
+        assert_eq!(log.apply_one(request), reply(nth, true));
     }
     for (nth, &sequence) in (1..).zip(&order) {
         let request = log.request(0, sequence, 0);
-        assert_eq!(log.one(request), reply(nth, false));
+        assert_eq!(log.apply_one(request), reply(nth, false));
     }
     let beyond = log.request(0, window + 1, 0);
-    assert_eq!(log.one(beyond), CommandResult::OutOfWindow);
+    assert_eq!(log.apply_one(beyond), CommandResult::OutOfWindow);
     let moved = log.request(0, window + 1, 1);
-    assert_eq!(log.one(moved), reply(window + 1, true));
+    assert_eq!(log.apply_one(moved), reply(window + 1, true));
     assert_eq!(log.executed(), IN_FLIGHT_MAX + 1);
 }
 
@@ -163,7 +163,7 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
         (69, 0, reply(5, true)),
     ] {
         let request = log.request(0, sequence, acked);
-        assert_eq!(log.one(request), answer, "sequence {sequence}, acked {acked}");
+        assert_eq!(log.apply_one(request), answer, "sequence {sequence}, acked {acked}");
     }
 }
 
@@ -171,7 +171,7 @@ fn acked_sequence_is_stale_and_mark_never_decreases() {
 fn invalid_request_affects_only_its_session() {
     let mut log = Log::new(2);
     let kept = log.request(1, 1, 0);
-    log.one(kept.clone());
+    log.apply_one(kept.clone());
     for (sequence, acked, answer) in [
         (u64::MAX, 0, CommandResult::OutOfWindow),
         (0, 0, CommandResult::Stale),
@@ -184,12 +184,12 @@ fn invalid_request_affects_only_its_session() {
         (1, 0, CommandResult::Stale),
     ] {
         let request = log.request(0, sequence, acked);
-        assert_eq!(log.one(request), answer, "sequence {sequence}, acked {acked}");
+        assert_eq!(log.apply_one(request), answer, "sequence {sequence}, acked {acked}");
     }
-    assert_eq!(log.one(kept), reply(1, false));
+    assert_eq!(log.apply_one(kept), reply(1, false));
     log.sessions.push(SessionId { index: Index(u64::MAX), position: u32::MAX });
-    let without_leader = log.request(2, 1, 0);
-    assert_eq!(log.one(without_leader), CommandResult::Expired);
+    let of_unknown_session = log.request(2, 1, 0);
+    assert_eq!(log.apply_one(of_unknown_session), CommandResult::Expired);
     assert_eq!(log.executed(), 3);
 }
 
@@ -218,7 +218,7 @@ fn sessions_expire_by_log_time_alone() {
     assert_eq!((log.machine.sessions(), log.machine.next_expiry()), (0, None));
     log.register(u64::MAX);
     assert_eq!(log.apply(u64::MAX, &[]), []);
-    assert_eq!(log.machine.sessions(), 0, "at the end of time nothing lasts, and nothing spins");
+    assert_eq!(log.machine.sessions(), 0, "at the maximum log time, sessions expire without an endless loop");
 }
 
 /// A stamp of `round`. Its leader had executed the log up to `since` when it began to issue log time.
@@ -231,17 +231,17 @@ fn stamp_of_stale_leader_does_not_age_sessions() {
     for (first, other) in [(2, 1), (1, 2)] {
         let mut log = Log::new(0);
         assert!(matches!(
-            log.apply_of(stamp(first, 0, 10), &[Command::Register])[..],
+            log.apply_stamped(stamp(first, 0, 10), &[Command::Register])[..],
             [CommandResult::Registered { .. }]
         ));
         // The other leader started from the same log time, but earlier in real time. Its proposal is valid, but its
         // stamp does not count.
-        assert_eq!(log.apply_of(stamp(other, 0, 500), &[]), []);
-        assert_eq!(log.apply_of(stamp(other, 0, 700), &[]), []);
+        assert_eq!(log.apply_stamped(stamp(other, 0, 500), &[]), []);
+        assert_eq!(log.apply_stamped(stamp(other, 0, 700), &[]), []);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(10), 1));
-        log.apply_of(stamp(3, 3, 109), &[]);
+        log.apply_stamped(stamp(3, 3, 109), &[]);
         assert_eq!((log.machine.log_time(), log.machine.sessions()), (Time(109), 1));
-        log.apply_of(stamp(3, 3, 110), &[]);
+        log.apply_stamped(stamp(3, 3, 110), &[]);
         assert_eq!(log.machine.sessions(), 0);
     }
 }
@@ -261,13 +261,13 @@ fn a_refused_request_keeps_its_session_alive() {
 #[test]
 fn a_closed_session_is_gone_and_may_be_closed_again() {
     let mut log = Log::new(2);
-    let fresh = log.machine.clone();
+    let before_close = log.machine.clone();
     let close = Command::Close { session: log.sessions[1] };
     assert_eq!(log.apply(0, &[close.clone(), close]), [CommandResult::Done, CommandResult::Done]);
     let (request, keep_alive) = (log.request(1, 1, 0), Command::KeepAlive { session: log.sessions[1] });
     assert_eq!(log.apply(0, &[request, keep_alive]), [CommandResult::Expired, CommandResult::Expired]);
     assert_eq!((log.machine.sessions(), log.notes.len()), (1, 0));
-    assert_ne!(log.machine.state_hash(), fresh.state_hash());
+    assert_ne!(log.machine.state_hash(), before_close.state_hash());
 }
 
 #[test]
@@ -280,7 +280,7 @@ fn full_session_table_refuses_registration_without_eviction() {
     assert_eq!((answers.last(), log.machine.sessions()), (Some(&CommandResult::Overloaded), SESSIONS_MAX));
     assert_eq!(CommandResult::Overloaded.refusal(), Some(Refusal::OVERLOADED));
     let request = log.request(0, 1, 0);
-    assert_eq!(log.one(request), reply(1, true));
+    assert_eq!(log.apply_one(request), reply(1, true));
     log.apply(100, &[]);
     log.register(100);
 }
@@ -318,13 +318,13 @@ fn the_replies_of_one_batch_are_bounded() {
     }
     let batch = batch.finish(Stamp::without_leader(Time(0)));
     let answers = log.apply_batch(&batch);
-    let fit = BATCH_REPLY_BYTES_MAX / 25_508 + 1;
-    assert_eq!(log.executed(), fit);
-    assert!(answers[..fit].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
-    assert!(answers[fit..].iter().all(|answer| *answer == CommandResult::Overloaded));
+    let fitting = BATCH_REPLY_BYTES_MAX / 25_508 + 1;
+    assert_eq!(log.executed(), fitting);
+    assert!(answers[..fitting].iter().all(|answer| matches!(answer, CommandResult::Reply { first: true, .. })));
+    assert!(answers[fitting..].iter().all(|answer| *answer == CommandResult::Overloaded));
     // A refused request was not executed, and may be retried.
     log.apply_batch(&batch);
-    assert_eq!(log.executed(), 2 * fit);
+    assert_eq!(log.executed(), 2 * fitting);
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn no_batch_is_applied_twice() {
 }
 
 /// A batch of random commands: mostly valid requests, with duplicates, late copies and nonsense.
-fn any_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -> Batch {
+fn random_batch(rng: &mut ChaCha8Rng, sessions: &[SessionId], clock: &mut u64) -> Batch {
     if rng.next_u32().is_multiple_of(16) {
         return Batch::noop();
     }
@@ -371,7 +371,7 @@ fn same_batches_give_same_state_and_hash() {
         let (mut one, mut other) = (Machine::new(Tape::default(), TTL), Machine::new(Tape::default(), TTL));
         let (mut sessions, mut clock, mut hashes) = (vec![], 0, vec![]);
         for index in (1..=300).map(Index) {
-            let batch = any_batch(&mut rng, &sessions, &mut clock);
+            let batch = random_batch(&mut rng, &sessions, &mut clock);
             let (mut out, mut answers) = (vec![], vec![]);
             one.apply(index, &batch, &mut out, &mut answers);
             let (mut other_out, mut other_answers) = (vec![], vec![]);
@@ -390,8 +390,8 @@ fn same_batches_give_same_state_and_hash() {
         }
         hashes.sort_unstable();
         hashes.dedup();
-        assert!(hashes.len() > 200, "the hash moves with the state: {} values", hashes.len());
-        assert!(one.revision() > Revision(100), "the batches do something: {}", one.revision());
+        assert!(hashes.len() > 200, "the hash changes with the state: {} values", hashes.len());
+        assert!(one.revision() > Revision(100), "the batches execute requests: {}", one.revision());
     }
 }
 
@@ -400,21 +400,21 @@ fn f19_no_small_number_counts_as_seen() {
     let mut log = Log::new(2);
     for session in [0, 1] {
         let request = log.request(session, 1, 0);
-        assert_eq!(log.one(request), reply(1 + session as u64, true), "the first request there is");
+        assert_eq!(log.apply_one(request), reply(1 + session as u64, true), "the lowest sequence number executes");
     }
     // Zero is the mark of a client that has received no answer. Zero is not a valid sequence number, so nothing is
     // executed.
     let request = log.request(0, 0, 0);
-    assert_eq!(log.one(request), CommandResult::Stale);
+    assert_eq!(log.apply_one(request), CommandResult::Stale);
     let request = log.request(0, 2, 0);
-    assert_eq!(log.one(request), reply(3, true));
+    assert_eq!(log.apply_one(request), reply(3, true));
 }
 
 #[test]
 fn f20_no_two_sessions_have_one_id_and_none_has_the_replies_of_another() {
     let mut log = Log::new(1);
     let first = log.request(0, 1, 0);
-    assert_eq!(log.one(first), reply(1, true));
+    assert_eq!(log.apply_one(first), reply(1, true));
     // A returning client registers alone, then with others in the same batch, and again after all sessions have
     // expired.
     log.register(0);
@@ -428,7 +428,7 @@ fn f20_no_two_sessions_have_one_id_and_none_has_the_replies_of_another() {
     ids.dedup();
     assert_eq!(ids.len(), 5, "{:?}", log.sessions);
     let request = log.request(4, 1, 0);
-    assert_eq!(log.one(request), reply(2, true), "the same number, and not the reply of the first session's");
+    assert_eq!(log.apply_one(request), reply(2, true), "a new session does not get another session's cached reply");
     let request = log.request(0, 1, 0);
-    assert_eq!(log.one(request), CommandResult::Expired);
+    assert_eq!(log.apply_one(request), CommandResult::Expired);
 }

@@ -41,15 +41,15 @@ fn a_snapshot_holds_the_configuration_of_its_index_and_the_next_one() {
         let (disks, addresses) = (vec![DiskNonce(1); named.min(1)], vec![Default::default(); named / 2]);
         let change = Change { epoch: Epoch(epoch), level: named.max(1) as u32, draft, disks, addresses };
         load.history.observe(Index(at), &Batch::change(&change));
-        let whole = load.snapshot();
+        let blocks = load.snapshot();
         let mut restorer = Restorer::begin(&load.machine, &genesis);
-        let restored = restorer.take(&whole[0]).and_then(|()| restorer.finish(index, state_hash));
+        let restored = restorer.take(&blocks[0]).and_then(|()| restorer.finish(index, state_hash));
         assert_eq!(restored.map(|(_, history)| history), Ok(load.history.clone()), "{epoch}");
     }
     assert_eq!(load.history.parts().len(), 2);
-    let whole = load.snapshot();
+    let blocks = load.snapshot();
     let other = Configuration::new(ConfigurationDraft { application: "counter".into(), ..Default::default() }).unwrap();
-    assert_eq!(Restorer::begin(&load.machine, &other).take(&whole[0]), Err(SnapshotError), "of another cluster");
+    assert_eq!(Restorer::begin(&load.machine, &other).take(&blocks[0]), Err(SnapshotError), "a foreign snapshot");
 }
 
 #[test]

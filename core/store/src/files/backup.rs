@@ -5,7 +5,7 @@
 //! the snapshot of that member              without history and sessions: see `core/store/src/backup.rs`
 //! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
-//! the SHA-256 of everything before         32 bytes
+//! the SHA-256 of all earlier bytes         32 bytes
 //! ```
 //! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a truncated or corrupt file is
 //! rejected.
@@ -30,7 +30,7 @@ pub const HEAD_MAX: usize = 1024;
 /// The bytes before the checksum are padded to a multiple of this length.
 const BLOCK: u64 = 512;
 
-/// The first line.
+/// The first line of a backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Head {
     pub cluster: ClusterId,
@@ -62,7 +62,7 @@ impl Head {
         format!("{head}\n")
     }
 
-    /// Reads a line. `None` if it is not the first line of a backup.
+    /// Parses a line. Returns `None` if it is not the first line of a backup.
     pub fn parse(line: &[u8]) -> Option<Self> {
         let head: Value = serde_json::from_slice(line.strip_suffix(b"\n")?).ok()?;
         let (text, number) = (|name: &str| head.get(name)?.as_str(), |name: &str| head.get(name)?.as_u64());
@@ -98,11 +98,11 @@ impl Encoder {
         self.filter.take(block).inspect(|bytes| self.checksum.add(bytes))
     }
 
-    /// Returns the last bytes.
+    /// Returns the last bytes of the file.
     pub fn finish(mut self) -> Result<Vec<u8>, SnapshotError> {
-        let last = self.filter.finish()?;
-        self.checksum.add(&last);
-        Ok([&last[..], &self.checksum.end()].concat())
+        let terminator = self.filter.finish()?;
+        self.checksum.add(&terminator);
+        Ok([&terminator[..], &self.checksum.end()].concat())
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
         let line = head.line();
         assert_eq!(Head::parse(line.as_bytes()), Some(head));
         assert!(line.len() < HEAD_MAX && !line.trim_end().contains('\n'));
-        assert_eq!(Head::parse(line.trim_end().as_bytes()), None, "it is cut off");
+        assert_eq!(Head::parse(line.trim_end().as_bytes()), None, "the line break is missing");
         assert_eq!(Head::parse(line.replace(FORMAT, "ios-backup-3").as_bytes()), None);
         assert_eq!(Head::parse(line.replace("\"member\":2", "\"member\":256").as_bytes()), None);
         assert_eq!(utc(u64::MAX), "2554-07-21T23:34:33Z");

@@ -21,7 +21,7 @@ use serde_json::{Map, Value, json};
 /// The name of this format, in the first line.
 pub const FORMAT: &str = "ios-export-1";
 
-/// The first line.
+/// The first line of an export.
 pub fn first_line(cluster: ClusterId, revision: Revision, prefix: &[u8]) -> String {
     let mut head = Map::new();
     insert_bytes(&mut head, "prefix", prefix);
@@ -45,7 +45,7 @@ pub fn line(pair: Pair<'_>, ttl: Option<Span>) -> String {
     format!("{}\n", Value::Object(object))
 }
 
-/// The last line.
+/// The last line of an export, with the number of keys.
 pub fn last_line(keys: u64) -> String {
     format!("{}\n", json!({"keys": keys}))
 }

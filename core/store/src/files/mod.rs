@@ -1,5 +1,5 @@
-//! The formats of files with the store's data. They need the feature `files`, so that a client does not depend on JSON,
-//! SHA-256 and calendars.
+//! File formats for the store's data. They are behind the `files` feature, so that a client does not depend on
+//! libraries for JSON, SHA-256 and dates.
 
 pub mod backup;
 pub mod export;

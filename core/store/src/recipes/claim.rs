@@ -11,7 +11,7 @@ use iosdb_core::{LeaseId, Span, Time};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClaimOptions {
-    /// The lock, election or semaphore. Without one, only a lease is claimed.
+    /// The lock, election or semaphore. With `None`, only a lease is claimed.
     pub target: Option<Target>,
     /// The lease's time to live. A client that disappears holds the claim at most this long.
     pub ttl: Span,
@@ -58,7 +58,7 @@ impl Claim {
     /// `seed` must be random, because the lease's id is drawn from it.
     ///
     /// # Panics
-    /// If a number of permits is out of bounds.
+    /// If the number of permits is out of bounds.
     pub fn new(options: ClaimOptions, seed: u64) -> Self {
         let permits = options.target.as_ref().map_or(1, |target| target.permits);
         assert!((1..=PERMITS_MAX).contains(&permits), "a semaphore has from 1 to {PERMITS_MAX} permits, not {permits}");
@@ -71,7 +71,7 @@ impl Claim {
         }
     }
 
-    /// The last report, if the claim is held.
+    /// The most recently reported [`Holding`], if the claim is held.
     fn holding(&self) -> Option<&Holding> {
         match &self.reported {
             Some(Report::Held(holding) | Report::Unconfirmed(holding)) => Some(holding),

@@ -1,7 +1,7 @@
 //! A contender for a lock or an election, with a lease that the caller keeps alive. It does what etcd's `Lock` and
-//! `Campaign` do for their clients, so it follows etcd in these points, where a [`Claim`](super::Claim) differs:
+//! `Campaign` do for their clients, so unlike a [`Claim`](super::Claim) it follows etcd in these points:
 //!
-//! - Every older key below the name is ahead of the contender, even one without a lease.
+//! - Every older key under `NAME/` is ahead of the contender, even one without a lease.
 //! - If the contender's key already exists, it gets the new value even while the contender waits.
 //! - If the key is deleted, the contender has lost, and does not queue again.
 //! - Once the contender has won, the lease's owner is responsible for the key.
@@ -31,7 +31,7 @@ pub enum ContenderState {
     /// Its key exists, or may exist.
     Queued,
     Won(Fence),
-    /// Its key was deleted before it had won.
+    /// Its key was deleted before it won.
     Lost,
     /// The last outcome was a refusal that is not retryable.
     Failed,
@@ -39,8 +39,8 @@ pub enum ContenderState {
 }
 
 /// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes its key, unless the outcome of the write that
-/// creates it is still unknown. A deletion after that outcome could come so late that a retry with the same lease has
-/// already won with the key. As with etcd, the key then stays until a retry adopts it or the lease ends.
+/// creates it is still unknown. Deferring the deletion until the outcome is known is unsafe: by then a retry with the
+/// same lease may have won with that key. So, as with etcd, the key stays until a retry adopts it or the lease ends.
 #[derive(Clone, Debug)]
 pub struct Contender {
     waiter: Waiter,
@@ -64,9 +64,9 @@ impl Contender {
     }
 
     fn complete(&mut self, context: &mut StepContext, request: OperationId, outcome: &Outcome) -> ContenderState {
-        let before = self.waiter.own_key().cloned();
+        let key_before = self.waiter.own_key().cloned();
         let result = self.waiter.complete(context, request, outcome);
-        if before.is_some() && before.as_ref() != self.waiter.own_key() {
+        if key_before.is_some() && key_before.as_ref() != self.waiter.own_key() {
             return ContenderState::Lost;
         }
         let is_refused = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });

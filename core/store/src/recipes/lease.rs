@@ -1,4 +1,4 @@
-//! Obtains a lease, refreshes it, and revokes it in the end.
+//! Obtains a lease, refreshes it, and finally revokes it.
 //!
 //! The client chooses the lease id. So when the outcome of the grant is unknown, a refresh of that id tells whether the
 //! lease exists. Each id is granted only once: if the lease does not exist, the next grant uses a new id. So an id
@@ -28,7 +28,7 @@ pub(super) struct LeaseKeeper {
     requests: Requests,
     /// The lease is held until this time. Zero before it is known to exist.
     until: Time,
-    /// When the oldest refresh that is not acknowledged yet was sent.
+    /// When the oldest unacknowledged refresh was sent.
     unacknowledged_since: Option<Time>,
     rng: ChaCha8Rng,
 }
@@ -44,7 +44,7 @@ enum LeaseStage {
 
 impl LeaseKeeper {
     pub fn new(ttl: Span, seed: u64) -> Self {
-        // The store does the same. Timeouts derive from the TTL, so with zero no grant would ever succeed.
+        // The store clamps it too. Timeouts derive from the TTL, so with a TTL of zero no grant would ever succeed.
         let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let lease = random_lease_id(&mut rng);

@@ -56,13 +56,13 @@ pub trait Recipe {
 /// An event that the driver reports to a recipe. Outcomes and events that the recipe no longer waits for are ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecipeInput {
-    /// A submitted request has ended.
+    /// A submitted request has completed.
     Outcome { request: OperationId, outcome: Outcome },
     /// Changes arrived, as a list of [`crate::Event`]. An empty list changes nothing.
     Events { watch: WatchId, payload: Bytes },
     /// A watch was cancelled, for example because its next revision is compacted.
     WatchEnded { watch: WatchId },
-    /// The time named by [`Recipe::deadline`] has come.
+    /// The time returned by [`Recipe::deadline`] has been reached.
     Wake,
     /// Replace the value of a leader's key. If the claim is not held yet, the key gets this value once the claim is
     /// acquired.
@@ -74,7 +74,7 @@ pub enum RecipeInput {
 /// An action that a recipe asks its driver to perform.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RecipeOutput {
-    /// Execute a request of the store. One [`RecipeInput::Outcome`] must follow, by `deadline` at the latest.
+    /// Submit a request to the store. One [`RecipeInput::Outcome`] must follow, by `deadline` at the latest.
     Submit {
         /// The recipe's id for the request.
         request: OperationId,
@@ -94,7 +94,7 @@ pub enum RecipeOutput {
     },
     /// An event for the application.
     Report(Report),
-    /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves a lease that expires.
+    /// The recipe needs nothing more and can be dropped. Dropping it earlier leaves its lease to expire.
     Finished,
 }
 
@@ -105,9 +105,9 @@ pub enum Report {
     Waiting { behind: Bytes },
     /// The claim is held until the time in the `Holding`. Reported again after each refresh.
     Held(Holding),
-    /// The claim is still held, but a refresh was not answered for a third of the time to live.
+    /// The claim is still held, but a refresh has gone unanswered for a third of the time to live.
     Unconfirmed(Holding),
-    /// A request has failed and is retried.
+    /// A request has failed and will be retried.
     Repeating { why: String },
     /// The value in the claim's key was replaced, at this revision.
     Proclaimed { revision: Revision },

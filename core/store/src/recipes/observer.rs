@@ -72,7 +72,7 @@ impl Observer {
         }
     }
 
-    /// An observer for which, as in etcd, the oldest key is the leader even if it has no lease.
+    /// An observer that, like etcd, treats the oldest key as the leader even if it has no lease.
     pub fn of_any_key(name: &[u8]) -> Self {
         Self { accepts_any_key: true, ..Self::new(name) }
     }

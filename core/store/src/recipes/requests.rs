@@ -1,4 +1,4 @@
-//! The requests and the watch of a recipe, each one at a time. Outcomes are classified by what they mean to a recipe.
+//! Helpers for recipes: sending one request at a time, keeping one watch open, and classifying outcomes.
 
 use super::{RecipeOutput, Report};
 use crate::{Brief, ExecutionError, Reply, Watch};
@@ -53,7 +53,7 @@ impl Requests {
     }
 
     pub fn is_ready(&self, now: Time) -> bool {
-        self.ready_at().is_some_and(|free| free <= now)
+        self.ready_at().is_some_and(|ready_at| ready_at <= now)
     }
 
     pub fn is_pending(&self) -> bool {
@@ -86,14 +86,14 @@ impl Requests {
         request: OperationId,
         outcome: &'a Outcome,
     ) -> Option<(Time, Answer<'a>)> {
-        let sent = self.pending.take_if(|_| request == self.last)?;
+        let sent_at = self.pending.take_if(|_| request == self.last)?;
         let answer = Answer::of(outcome);
         self.next = Time::ZERO;
         if let Answer::Failed { why, .. } = &answer {
-            self.next = sent + RETRY_DELAY;
+            self.next = sent_at + RETRY_DELAY;
             context.report(Report::Repeating { why: why.clone() });
         }
-        Some((sent, answer))
+        Some((sent_at, answer))
     }
 }
 
@@ -145,7 +145,7 @@ pub(super) enum Answer<'a> {
     Done(Revision, crate::OperationReply<'a>),
     /// The store refused the request, which changed nothing.
     Refused(ExecutionError),
-    /// The request can be retried. Unless the outcome is `unknown`, it did not take effect.
+    /// The request can be retried. It may have taken effect only if `unknown` is set.
     Failed {
         unknown: bool,
         why: String,
@@ -175,7 +175,7 @@ impl<'a> Answer<'a> {
     }
 }
 
-/// The error for an answer that does not belong to its request.
+/// The error for an answer that does not match its request.
 pub(super) fn unexpected() -> String {
     "unexpected answer: is this a cluster with a key-value store?".to_string()
 }

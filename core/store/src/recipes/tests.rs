@@ -48,9 +48,9 @@ impl Harness {
     fn input(&mut self, client: usize, label: &str, input: RecipeInput) -> &mut Self {
         let mut out = Vec::new();
         self.clients[client].recipe.step(self.now, input, &mut out);
-        self.script += &format!("> {} {label}\n", name(client));
+        self.script += &format!("> {} {label}\n", client_name(client));
         for output in out {
-            self.script += &format!("  {}\n", text(&output));
+            self.script += &format!("  {}\n", describe_output(&output));
             let client = &mut self.clients[client];
             match output {
                 RecipeOutput::Submit { request, execution_mode, payload, .. } => {
@@ -63,8 +63,8 @@ impl Harness {
                 RecipeOutput::Report(_) | RecipeOutput::Finished => {}
             }
         }
-        let late = self.clients[client].recipe.deadline().filter(|deadline| *deadline <= self.now);
-        assert_eq!(late, None, "a deadline in the past spins the driver, after: {}", self.script);
+        let overdue = self.clients[client].recipe.deadline().filter(|deadline| *deadline <= self.now);
+        assert_eq!(overdue, None, "a deadline in the past would make the driver spin; script: {}", self.script);
         self
     }
 
@@ -115,7 +115,7 @@ impl Harness {
         self
     }
 
-    /// The first request of a client gets no answer. It may have been executed.
+    /// The first request of a client gets no answer. `executed` says whether it took effect.
     fn lose(&mut self, client: usize, executed: bool) -> &mut Self {
         let (request, _, payload) = self.clients[client].requests.remove(0);
         if executed {
@@ -155,7 +155,7 @@ impl Harness {
 
     /// Time passes until the next deadline of a client.
     fn wake(&mut self, client: usize) -> &mut Self {
-        self.now = self.clients[client].recipe.deadline().expect("it waits for a time");
+        self.now = self.clients[client].recipe.deadline().expect("the recipe has a deadline");
         let label = format!("wakes at {}", self.now);
         self.input(client, &label, RecipeInput::Wake)
     }
@@ -176,59 +176,62 @@ impl Harness {
     }
 }
 
-fn name(client: usize) -> char {
+fn client_name(client: usize) -> char {
     char::from(b'a' + client as u8)
 }
 
-fn text(output: &RecipeOutput) -> String {
+fn describe_output(output: &RecipeOutput) -> String {
     match output {
         RecipeOutput::Submit { execution_mode, payload, deadline, .. } => {
             let operation = List::<Operation<'_>>::new(payload).items().next().unwrap();
-            format!("{execution_mode:?} until {deadline}: {}", request(&operation))
+            format!("{execution_mode:?} until {deadline}: {}", describe_operation(&operation))
         }
         RecipeOutput::Watch { payload, from, .. } => {
             let watch = Watch::from_bytes(payload).unwrap();
-            format!("watch {} from {from}", keys(&watch.keys))
+            format!("watch {} from {from}", describe_keys(&watch.keys))
         }
         RecipeOutput::EndWatch { .. } => "end the watch".to_string(),
-        RecipeOutput::Report(Report::Held(holding)) => format!("held until {}{}", holding.until, fence(holding)),
+        RecipeOutput::Report(Report::Held(holding)) => {
+            format!("held until {}{}", holding.until, token_suffix(holding))
+        }
         RecipeOutput::Report(Report::Unconfirmed(holding)) => {
-            format!("unconfirmed until {}{}", holding.until, fence(holding))
+            format!("unconfirmed until {}{}", holding.until, token_suffix(holding))
         }
         RecipeOutput::Report(Report::Leader(Some(leader))) => {
-            format!("the leader is {} with {}", quoted(&leader.fence.key), quoted(&leader.value))
+            format!("the leader is {} with {}", escaped(&leader.fence.key), escaped(&leader.value))
         }
         RecipeOutput::Report(report) => format!("{report:?}"),
         RecipeOutput::Finished => "finished".to_string(),
     }
 }
 
-fn quoted(bytes: &[u8]) -> String {
+fn escaped(bytes: &[u8]) -> String {
     format!("{}", bytes.escape_ascii())
 }
 
-fn fence(holding: &Holding) -> String {
+fn token_suffix(holding: &Holding) -> String {
     holding.fence.as_ref().map(|fence| format!(" with token {}", fence.token)).unwrap_or_default()
 }
 
-fn keys(keys: &Keys<'_>) -> String {
+fn describe_keys(keys: &Keys<'_>) -> String {
     match keys {
-        Keys::One(key) => quoted(key),
-        Keys::Between(first, end) => format!("{}..{}", quoted(first), quoted(end)),
-        Keys::From(first) => format!("{}..", quoted(first)),
+        Keys::One(key) => escaped(key),
+        Keys::Between(first, end) => format!("{}..{}", escaped(first), escaped(end)),
+        Keys::From(first) => format!("{}..", escaped(first)),
     }
 }
 
-fn request(operation: &Operation<'_>) -> String {
+fn describe_operation(operation: &Operation<'_>) -> String {
     match operation {
-        Operation::Range(range) if range.limit == u32::MAX => format!("read {}", keys(&range.keys)),
-        Operation::Range(range) => format!("read {} of {}", range.limit, keys(&range.keys)),
-        Operation::Put(put) => format!("put {}={}", quoted(put.key), quoted(put.value.unwrap())),
+        Operation::Range(range) if range.limit == u32::MAX => format!("read {}", describe_keys(&range.keys)),
+        Operation::Range(range) => format!("read {} of {}", range.limit, describe_keys(&range.keys)),
+        Operation::Put(put) => format!("put {}={}", escaped(put.key), escaped(put.value.unwrap())),
         Operation::If { compares, then, otherwise } => {
-            let list =
-                |list: List<'_, Operation<'_>>| list.items().map(|item| request(&item)).collect::<Vec<_>>().join(", ");
+            let list = |list: List<'_, Operation<'_>>| {
+                list.items().map(|item| describe_operation(&item)).collect::<Vec<_>>().join(", ")
+            };
             let compare = compares.items().next().unwrap();
-            let when = format!("{} has {:?}", keys(&compare.keys), compare.target);
+            let when = format!("{} has {:?}", describe_keys(&compare.keys), compare.target);
             format!("if {when} then {} else {}", list(*then), list(*otherwise))
         }
         Operation::Grant { ttl, .. } => format!("grant {ttl}"),
@@ -250,7 +253,7 @@ fn uncontended_lock_takes_two_requests_and_release_one() {
           watch lock/3384a675465206d8 from 3
           held until 8910ms with token 2
     "#]]);
-    assert_eq!(harness.keys(), ["lock/3384a675465206d8"], "the lease in lower-case hexadecimal, as in etcd");
+    assert_eq!(harness.keys(), ["lock/3384a675465206d8"], "the lease id is in lower-case hex, as in etcd");
     harness.release(0).settle(0).check(expect![[r#"
         > a releases
           Ended(Released)
@@ -471,14 +474,14 @@ fn semaphore_admits_one_holder_per_permit() {
 
 #[test]
 fn claim_fails_if_permit_count_differs_from_holder() {
-    for (held, pending) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
+    for (holder_permits, newcomer_permits) in [(1, 5), (5, 1), (5, 2), (2, 5)] {
         let mut harness = Harness::new();
         for seed in 0..3 {
-            harness.start(claim(Some(Target::semaphore("pool", held)), seed)).settle(seed as usize);
+            harness.start(claim(Some(Target::semaphore("pool", holder_permits)), seed)).settle(seed as usize);
         }
-        harness.clear().start(claim(Some(Target::semaphore("pool", pending)), 3)).settle(3);
+        harness.clear().start(claim(Some(Target::semaphore("pool", newcomer_permits)), 3)).settle(3);
         assert!(
-            harness.script.contains(&format!("the number of permits is {held} for the holder")),
+            harness.script.contains(&format!("the number of permits is {holder_permits} for the holder")),
             "{}",
             harness.script
         );
@@ -534,9 +537,9 @@ fn delayed_retry_does_not_restore_old_leader_value() {
     let mut harness = Harness::new();
     harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
     harness.proclaim(0, "two");
-    let late = harness.clients[0].requests[0].2.clone();
+    let delayed_request = harness.clients[0].requests[0].2.clone();
     harness.lose(0, false).wake(0).settle(0).proclaim(0, "three").lose(0, true).wake(0).settle(0);
-    harness.execute(&late);
+    harness.execute(&delayed_request);
     assert_eq!(harness.store.iter().next().unwrap().value, b"three");
     harness.check(expect![[r#"
         > a proclaims two
@@ -581,7 +584,7 @@ fn refused_value_is_not_written_by_delayed_attempt() {
         let mut harness = Harness::new();
         harness.start(claim(Some(Target::election("election", "one")), 1)).settle(0).clear();
         harness.proclaim(0, "two");
-        let late = harness.clients[0].requests[0].2.clone();
+        let delayed_request = harness.clients[0].requests[0].2.clone();
         harness.lose(0, is_executed).wake(0).refuse(0).check(expect![[r#"
             > a proclaims two
               Write until 5s: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=two else read election/3384a675465206d8
@@ -593,7 +596,7 @@ fn refused_value_is_not_written_by_delayed_attempt() {
               Write until 5020ms: if election/3384a675465206d8 has Modified(2) then put election/3384a675465206d8=one else read election/3384a675465206d8
         "#]]);
         harness.settle(0);
-        harness.execute(&late);
+        harness.execute(&delayed_request);
         let value = harness.store.iter().next().unwrap().value;
         if is_executed {
             assert_eq!(value, b"two");

@@ -1,17 +1,16 @@
 //! A participant in the queue for a lock, an election or a semaphore.
 //!
-//! Each participant puts a key `NAME/<its lease in hexadecimal>` with its lease. The keys with the lowest create
+//! Each participant puts a key `NAME/<its lease in hexadecimal>` under that lease. The keys with the lowest create
 //! revisions hold the permits: one for a lock or an election. This is the layout of etcd's own locks and elections.
 //!
-//! With N permits and N above 1, the key ends in `-of-N`. A participant never holds a permit behind a key with a
-//! different N. It fails if the oldest key has a different N, and otherwise waits until the conflicting participant
-//! leaves.
+//! With N > 1 permits, the key ends in `-of-N`. A participant never holds a permit while a key with a different N is
+//! ahead of it. It fails if that key is the oldest, and otherwise waits until the conflicting participant leaves.
 //!
 //! With N permits, a participant waits until one of the N keys directly ahead of it is deleted. While all of them
 //! exist, the participant cannot hold a permit. So a release wakes at most N others, and for a lock only the next in
 //! the queue. A deletion does not prove that it is this participant's turn: the other participant may just have stopped
 //! waiting, and this participant's key may have been deleted too. So after each deletion the queue is read again,
-//! linearizably. Once the lock is held, only its own key is watched, for its deletion.
+//! linearizably. A participant that holds the lock watches only for the deletion of its own key.
 
 use super::{
     Report,
@@ -79,8 +78,7 @@ impl Target {
     }
 }
 
-/// The error for a key without a lease below `NAME/`. The key is user data, so the message does not suggest deleting
-/// it.
+/// The error for a key under `NAME/` that has no lease. It is user data, so the message does not suggest deleting it.
 pub(super) fn name_in_use(name: &[u8], key: &[u8]) -> String {
     let (name, key) = (name.escape_ascii(), key.escape_ascii());
     format!(
@@ -144,7 +142,7 @@ struct OwnKey {
     is_stale: bool,
     /// An attempt to replace the value may still take effect.
     has_unknown_write: bool,
-    /// A new value that was refused while an earlier attempt to write it had an unknown outcome, and the refusal.
+    /// A refused new value and the reason, kept while an earlier attempt to write that value has an unknown outcome.
     refused: Option<(Bytes, Refusal)>,
 }
 
@@ -346,7 +344,7 @@ impl Waiter {
                     None => Report::Proclaimed { revision },
                 });
             }
-            // An earlier attempt has taken effect, or the key is not this claim's any more.
+            // An earlier attempt has taken effect, or the key no longer belongs to this claim.
             (_, [crate::OperationReply::Found(found)], _) => self.process_own_key(context, found, &value),
             _ => return Err(WaitError::Fatal(unexpected())),
         }

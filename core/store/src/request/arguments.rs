@@ -120,7 +120,7 @@ pub enum By {
     Value,
 }
 
-/// A read of keys. It returns at most what fits into a reply; the reply then names the key at which to continue.
+/// A read of keys. If the result does not fit into one reply, the reply contains the key at which to continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range<'a> {
     pub keys: Keys<'a>,
@@ -130,13 +130,13 @@ pub struct Range<'a> {
     pub limit: u32,
     pub order: Order,
     pub part: Part,
-    /// Only keys whose last write is within these revisions, both included.
+    /// Only keys whose last write is within these revisions, inclusive.
     pub modified: (Revision, Revision),
-    /// Only keys that were created within these revisions, both included.
+    /// Only keys that were created within these revisions, inclusive.
     pub created: (Revision, Revision),
 }
 
-const ANY: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
+const ANY_REVISION: (Revision, Revision) = (Revision(0), Revision(u64::MAX));
 
 impl<'a> Range<'a> {
     /// A value of `at` that stands for the negative revisions of etcd. It is refused as compacted.
@@ -145,11 +145,19 @@ impl<'a> Range<'a> {
     /// All entries of these keys in the current state, in the order of their keys.
     pub const fn new(keys: Keys<'a>) -> Self {
         let order = Order { by: By::Key, descending: false };
-        Self { keys, at: Revision(0), limit: u32::MAX, order, part: Part::Entries, modified: ANY, created: ANY }
+        Self {
+            keys,
+            at: Revision(0),
+            limit: u32::MAX,
+            order,
+            part: Part::Entries,
+            modified: ANY_REVISION,
+            created: ANY_REVISION,
+        }
     }
 
     pub(crate) fn is_filtered(&self) -> bool {
-        (self.modified, self.created) != (ANY, ANY)
+        (self.modified, self.created) != (ANY_REVISION, ANY_REVISION)
     }
 }
 
@@ -167,7 +175,7 @@ pub struct Put<'a> {
 /// The lease of a key after a write. The key is deleted when the lease ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Attach {
-    /// This lease, or none.
+    /// This lease. With [`LeaseId::NONE`], the key has no lease.
     To(LeaseId),
     /// The key's current lease. Fails if there is no such key.
     Keep,
@@ -206,8 +214,8 @@ impl<'a> Codec<'a> for Range<'a> {
             (AT, at != Revision(0)),
             (LIMIT, limit != u32::MAX),
             (ORDER, order != Order::default()),
-            (MODIFIED, modified != ANY),
-            (CREATED, created != ANY),
+            (MODIFIED, modified != ANY_REVISION),
+            (CREATED, created != ANY_REVISION),
             (KEYS, part == Part::Keys),
             (COUNT, part == Part::Count),
         ]);
@@ -265,11 +273,11 @@ impl<'a> Codec<'a> for Put<'a> {
     fn encode(&self, out: &mut Vec<u8>) {
         use put_flags::{KEEP_LEASE, LEASE, PREVIOUS, VALUE};
         let Put { key, value, lease, previous } = *self;
-        let keeps = lease == Attach::Keep;
+        let keeps_lease = lease == Attach::Keep;
         out.push(flags([
             (VALUE, value.is_some()),
-            (LEASE, !keeps && lease != Attach::To(LeaseId::NONE)),
-            (KEEP_LEASE, keeps),
+            (LEASE, !keeps_lease && lease != Attach::To(LeaseId::NONE)),
+            (KEEP_LEASE, keeps_lease),
             (PREVIOUS, previous),
         ]));
         push_bytes(out, key);

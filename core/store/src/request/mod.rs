@@ -20,7 +20,7 @@ use iosdb_core::{Revision, service::Access};
 /// Maximum number of operations in one request, including those nested in [`Operation::If`]. Etcd's limit is
 /// configurable, and 128 by default.
 pub const OPERATIONS_MAX: usize = 1024;
-/// The highest revision that [`Operation::Raise`] accepts. More revisions remain above it than a store can ever use.
+/// The highest revision that [`Operation::Raise`] accepts. It leaves more revisions than a store can ever use.
 pub const RAISED_MAX: Revision = Revision(1 << 62);
 /// How deep [`Operation::If`] may be nested. Clients of etcd nest transactions ten deep.
 pub const DEPTH_MAX: usize = 16;
@@ -60,10 +60,10 @@ impl core::error::Error for BadRequest {}
 /// Encodes a request.
 pub fn encode(operations: &[Operation<'_>]) -> Result<Bytes, BadRequest> {
     // This is the exact encoded length of a put, so most requests need only one allocation.
-    let length = |operation: &Operation<'_>| {
+    let estimated_len = |operation: &Operation<'_>| {
         10 + operation.key().map_or(0, <[u8]>::len) + operation.value().map_or(0, <[u8]>::len)
     };
-    let mut bytes = Vec::with_capacity(operations.iter().map(length).sum());
+    let mut bytes = Vec::with_capacity(operations.iter().map(estimated_len).sum());
     operations.iter().for_each(|operation| operation.encode(&mut bytes));
     check(&bytes)?;
     Ok(Bytes::from(bytes))
@@ -111,8 +111,8 @@ fn collect_writes<'a>(operation: &Operation<'a>, writes: &mut Vec<Written<'a>>) 
     match *operation {
         Operation::Delete { keys, .. } => writes.push(Written::Deleted(keys)),
         Operation::If { then, otherwise, .. } => {
-            let both = then.into_iter().chain(otherwise);
-            both.flatten().for_each(|operation| collect_writes(&operation, writes));
+            let both_branches = then.into_iter().chain(otherwise);
+            both_branches.flatten().for_each(|operation| collect_writes(&operation, writes));
         }
         _ => writes.extend(operation.written_key().map(Written::Put)),
     }

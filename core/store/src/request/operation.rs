@@ -34,7 +34,7 @@ use iosdb_core::{LeaseId, Revision, Span, message::Alarm};
 pub enum Operation<'a> {
     Range(Range<'a>),
     Put(Put<'a>),
-    /// Deletes keys that exist.
+    /// Deletes those of the given keys that exist.
     Delete {
         keys: Keys<'a>,
         /// Maximum number of keys to delete. The lowest keys are deleted first.
@@ -167,9 +167,9 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The key that the operation writes or creates. The quota, alarms and size limits identify a write by this method
-    /// and by [`Operation::value`]. The `match` has no wildcard arm, so that the author of a new operation has to
-    /// decide.
+    /// The key that the operation writes or creates. The quota, alarms and size limits use this method and
+    /// [`Operation::value`] to recognise a write. The `match` has no wildcard arm, so that each new operation must be
+    /// classified explicitly.
     #[inline]
     pub(crate) fn written_key(&self) -> Option<&'a [u8]> {
         use Operation::{
@@ -186,7 +186,7 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The value that it would write, or the bytes that it would add to a value.
+    /// The value that the operation would write, or the bytes that it would add to a value.
     pub(crate) fn value(&self) -> Option<&'a [u8]> {
         match *self {
             Operation::Put(Put { value, .. }) => value,

@@ -5,7 +5,7 @@ use crate::codec::{Codec, Cursor, List, push_bytes, push_numbers};
 use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision};
 
-/// A condition that must hold for every key in an interval. If the interval is empty, the condition is checked once,
+/// A condition that must hold for every key in an interval. If it contains no key, the condition is checked once,
 /// with version, revisions and lease all 0. A condition on the value then fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compare<'a> {
@@ -109,7 +109,7 @@ impl Transaction {
         self
     }
 
-    /// Writes a value if the current one is `expected`, or if there is none and `expected` is `None`. Otherwise it
+    /// Writes `value` if the key's current value is `expected`, where `None` means that the key is absent. Otherwise it
     /// changes nothing, and the outcome shows the key with its revisions, but without its value.
     pub fn compare_and_set(key: &[u8], expected: Option<&[u8]>, value: &[u8]) -> Self {
         let compare = expected.map_or(Compare::absent(key), |expected| Compare::value(key, expected));

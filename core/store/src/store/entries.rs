@@ -1,7 +1,7 @@
 //! The store's entries: an ordered map, and a hash table of hints that finds most keys faster.
 //!
-//! Most of the cost of a put is the search for its key in the ordered map. So entries are stored in an array of their
-//! own, the map holds each entry's slot, and the *hints* remember in which slot a key was last found. Every slot stores
+//! Most of the cost of a put is the search for its key in the ordered map. So entries are stored in a separate
+//! array, the map holds each entry's slot, and the *hints* record the slot where a key was last seen. Every slot stores
 //! its key, so a stale hint is detected, and the search falls back to the ordered map. Hints therefore affect only
 //! speed. They are never cleaned up, there may be fewer of them than keys, and no choice of keys makes a search slower
 //! than the map.
@@ -54,15 +54,15 @@ impl Entries {
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let slot = self.hinted(key, xxh3_64(key)).or_else(|| self.search(&Key::new(key)))?;
+        let slot = self.hinted_slot(key, xxh3_64(key)).or_else(|| self.search(&Key::new(key)))?;
         Some(&self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE].1)
     }
 
     /// The stored key and its entry. `hash` is the hash of the key.
     pub fn get_mut(&mut self, key: &[u8], hash: u64) -> Option<(&Key, &mut Entry)> {
-        let slot = match self.hinted(key, hash) {
+        let slot = match self.hinted_slot(key, hash) {
             Some(slot) => slot,
-            None => self.search(&Key::new(key)).inspect(|slot| self.hint(hash, *slot))?,
+            None => self.search(&Key::new(key)).inspect(|slot| self.add_hint(hash, *slot))?,
         };
         let (key, entry) = &mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE];
         Some((key, entry))
@@ -70,17 +70,17 @@ impl Entries {
 
     /// Prefetches the memory that changes of these keys will access. Otherwise each change would wait for several cache
     /// misses in sequence; here the accesses of all keys overlap. The results are not used, and `black_box` keeps the
-    /// compiler from removing the reads. `more` prefetches other memory that a change of the entry will access.
-    pub fn anticipate<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, more: impl Fn(&Entry) -> u32) {
+    /// compiler from removing the reads. `prefetch_related` prefetches other memory that changing an entry accesses.
+    pub fn anticipate<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetch_related: impl Fn(&Entry) -> u32) {
         let mut hashes = [0; ANTICIPATED_MAX];
         let count = hashes.iter_mut().zip(keys).map(|(hash, key)| *hash = xxh3_64(key)).count();
         let hashes = hashes[..count].iter();
         let hints = hashes.clone().filter_map(|hash| self.hints.get(self.bucket(*hash)));
-        hint::black_box(hints.fold(0, |seen, hints| seen ^ hints[0].slot));
-        let entries = hashes.filter_map(|hash| Some(&self.at(self.hints_of(*hash).next()?)?.1));
-        hint::black_box(entries.clone().fold(0, |seen, entry| seen ^ entry.hash));
-        let value = |entry: &Entry| u32::from(entry.value.first().copied().unwrap_or(0));
-        hint::black_box(entries.fold(0, |seen, entry| seen ^ value(entry) ^ more(entry)));
+        hint::black_box(hints.fold(0, |sink, hints| sink ^ hints[0].slot));
+        let entries = hashes.filter_map(|hash| Some(&self.at(self.candidate_slots(*hash).next()?)?.1));
+        hint::black_box(entries.clone().fold(0, |sink, entry| sink ^ entry.hash));
+        let first_byte = |entry: &Entry| u32::from(entry.value.first().copied().unwrap_or(0));
+        hint::black_box(entries.fold(0, |sink, entry| sink ^ first_byte(entry) ^ prefetch_related(entry)));
     }
 
     /// Adds an entry for a key that must be absent. `hash` is the hash of the key.
@@ -89,7 +89,7 @@ impl Entries {
         if slot >= self.hints.len().max(BUCKETS_MIN) * BUCKET_SIZE / 2 && self.hints.len() < BUCKETS_MAX {
             self.grow_hints();
         }
-        self.hint(hash, slot);
+        self.add_hint(hash, slot);
         let before = self.order.insert(key.clone(), slot as u32);
         assert!(before.is_none(), "an existing entry is overwritten, not inserted again");
         if slot.is_multiple_of(CHUNK_SIZE) {
@@ -131,14 +131,14 @@ impl Entries {
 
     // ---- Hints.
 
-    /// The slot of a key, if a hint still names it.
-    fn hinted(&self, key: &[u8], hash: u64) -> Option<usize> {
+    /// The slot of a key, if a hint still points to it.
+    fn hinted_slot(&self, key: &[u8], hash: u64) -> Option<usize> {
         let holds_key = |slot: &usize| self.at(*slot).is_some_and(|(found, _)| found.as_slice() == key);
-        self.hints_of(hash).find(holds_key)
+        self.candidate_slots(hash).find(holds_key)
     }
 
-    /// The slots that hints name for keys with this hash.
-    fn hints_of(&self, hash: u64) -> impl Iterator<Item = usize> {
+    /// The slots that the hints suggest for keys with this hash.
+    fn candidate_slots(&self, hash: u64) -> impl Iterator<Item = usize> {
         let hints = self.hints.get(self.bucket(hash)).into_iter().flatten();
         hints.filter(move |hint| hint.tag == tag(hash)).map(|hint| hint.slot as usize)
     }
@@ -147,7 +147,7 @@ impl Entries {
         self.slots.get(slot / CHUNK_SIZE)?.get(slot % CHUNK_SIZE)
     }
 
-    fn hint(&mut self, hash: u64, slot: usize) {
+    fn add_hint(&mut self, hash: u64, slot: usize) {
         let bucket = self.bucket(hash);
         if let Some(hints) = self.hints.get_mut(bucket) {
             hints.copy_within(..BUCKET_SIZE - 1, 1);
@@ -201,11 +201,11 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         let mut entries = Entries::default();
         let mut map: BTreeMap<String, u64> = BTreeMap::new();
-        let mut chunks = 0;
+        let mut chunks_max = 0;
         for version in 0..200_000 {
             // First use few keys, then more than fit into two chunks, then fewer again.
-            let among = [10, 5_000, 300][version as usize / 70_000];
-            let key = format!("key-{}", rng.next_u32() % among);
+            let key_count = [10, 5_000, 300][version as usize / 70_000];
+            let key = format!("key-{}", rng.next_u32() % key_count);
             entries.anticipate([key.as_bytes(), b"never there"].into_iter().cycle().take(version as usize % 40), |_| 0);
             match (rng.next_u32() % 4, entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes()))) {
                 (0, found) => {
@@ -223,17 +223,17 @@ mod tests {
                 }
             }
             assert_eq!(entries.len(), map.len());
-            chunks = chunks.max(entries.slots.len());
+            chunks_max = chunks_max.max(entries.slots.len());
         }
-        assert!(map.len() > 200 && chunks > 2);
+        assert!(map.len() > 200 && chunks_max > 2);
         assert_eq!(
             entries.slots.iter().map(Vec::len).sum::<usize>(),
             map.len(),
             "removed entries leave nothing behind"
         );
-        let held = |(key, entry): (&Key, &Entry)| (key.as_slice().to_vec(), entry.metadata.version);
+        let key_and_version = |(key, entry): (&Key, &Entry)| (key.as_slice().to_vec(), entry.metadata.version);
         let expected: Vec<_> = map.iter().map(|(key, version)| (key.clone().into_bytes(), *version)).collect();
-        assert_eq!(entries.range(Bound::Unbounded).map(held).collect::<Vec<_>>(), expected);
+        assert_eq!(entries.range(Bound::Unbounded).map(key_and_version).collect::<Vec<_>>(), expected);
         assert!(expected.iter().all(|(key, version)| entries.get(key).unwrap().metadata.version == *version));
         assert_eq!(entries.last_key().unwrap().as_slice(), expected.last().unwrap().0);
     }
@@ -245,16 +245,16 @@ mod tests {
         for key in &keys {
             entries.insert(Key::new(key.as_bytes()), xxh3_64(key.as_bytes()), entry(key, 7));
         }
-        let hinted = |entries: &Entries| {
-            keys.iter().filter(|key| entries.hinted(key.as_bytes(), xxh3_64(key.as_bytes())).is_some()).count()
+        let count_hinted = |entries: &Entries| {
+            keys.iter().filter(|key| entries.hinted_slot(key.as_bytes(), xxh3_64(key.as_bytes())).is_some()).count()
         };
-        assert!(hinted(&entries) > 850, "most: {}", hinted(&entries));
+        assert!(count_hinted(&entries) > 850, "most keys have a hint: {}", count_hinted(&entries));
         entries.hints.truncate(1);
-        assert!(hinted(&entries) <= BUCKET_SIZE);
+        assert!(count_hinted(&entries) <= BUCKET_SIZE);
         for key in &keys {
             assert_eq!(entries.get_mut(key.as_bytes(), xxh3_64(key.as_bytes())).unwrap().1.metadata.version, 7);
-            assert!(entries.hinted(key.as_bytes(), xxh3_64(key.as_bytes())).is_some(), "now it is the latest");
+            assert!(entries.hinted_slot(key.as_bytes(), xxh3_64(key.as_bytes())).is_some(), "the lookup added a hint");
         }
-        assert_eq!(hinted(&entries), BUCKET_SIZE);
+        assert_eq!(count_hinted(&entries), BUCKET_SIZE);
     }
 }

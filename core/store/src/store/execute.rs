@@ -1,5 +1,5 @@
 //! Execution of requests that write. A request takes effect as a whole: if one of its operations fails, the earlier
-//! operations are rolled back from the history.
+//! operations are rolled back using the history.
 
 use super::{
     ALARMS_MAX, Entry, Store,
@@ -258,7 +258,7 @@ impl Store {
         }
     }
 
-    /// Raises or clears an alarm. Returns `None` if there would be too many.
+    /// Raises or clears an alarm. Returns `None` if there would be too many alarms.
     pub(super) fn set_alarm(&mut self, alarm: Alarm, is_active: bool) -> Option<()> {
         self.alarms.remove(&alarm);
         if is_active {

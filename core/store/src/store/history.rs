@@ -80,9 +80,11 @@ struct Chunk {
     links: Vec<Links>,
 }
 
+/// The retained changes. Invariants:
+///
 /// - Changes `first..end` are retained, at revisions from `compacted` on.
 /// - `fingerprint` is the sum of their hashes, `bytes` the sum of their weights.
-/// - `absent` has the deleted keys that still have a retained change, each with the position of its latest change.
+/// - `absent` holds the deleted keys that still have a retained change, each with the position of its latest change.
 #[derive(Clone, Debug)]
 pub(super) struct History {
     /// The chunks, starting with chunk number `base`. A change's index in its chunk is its position modulo
@@ -257,7 +259,7 @@ impl History {
         self.end += 1;
     }
 
-    /// Adds a change from a snapshot. Returns false if it cannot follow the changes before it.
+    /// Adds a change from a snapshot. Returns false if its revision is out of order or compacted.
     pub fn restore(&mut self, revision: Revision, key: Key, before: Option<Entry>, deletes: bool) -> bool {
         if revision < self.latest().max(self.compacted) {
             return false;

@@ -2,21 +2,21 @@
 //! its key.
 //!
 //! Each key has a head of fixed size in the tree node itself, so the search needs no further memory access, and two
-//! heads are compared as three numbers. A key of up to 23 bytes fits into its head. A longer key is also allocated as a
-//! whole, even for a search. That copy is compared only if the heads are equal.
+//! heads are compared as three numbers. A key of up to 23 bytes fits into its head. A longer key is also copied to the
+//! heap in full, even for a search. That copy is compared only if the heads are equal.
 
 use alloc::{boxed::Box, sync::Arc};
 use core::{cmp::Ordering, fmt};
 
-/// Bytes of a key's head. The last one is the length.
-const HEAD: usize = 24;
+/// The size of a key's head in bytes. The last byte holds the key's length.
+const HEAD_BYTES: usize = 24;
 
 /// An immutable key, ordered by its bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Key {
-    /// The first bytes of the key, zero padding, and the key's length (capped at [`HEAD`]). Heads therefore sort like
-    /// their keys, and a key sorts after its own prefixes.
-    head: [u8; HEAD],
+    /// The first bytes of the key, zero padding, and the key's length (capped at [`HEAD_BYTES`]). Heads therefore sort
+    /// like their keys, and a key sorts after its own prefixes.
+    head: [u8; HEAD_BYTES],
     /// The whole key if it does not fit into the head, shared by all copies. `Arc<Box<..>>` takes one word here;
     /// `Arc<[u8]>` would take two.
     whole: Option<Arc<Box<[u8]>>>,
@@ -24,18 +24,18 @@ pub(super) struct Key {
 
 impl Key {
     pub fn new(key: &[u8]) -> Self {
-        let mut head = [0; HEAD];
-        let fitting = key.len().min(HEAD - 1);
-        head[..fitting].copy_from_slice(&key[..fitting]);
-        head[HEAD - 1] = key.len().min(HEAD) as u8;
-        Self { head, whole: (key.len() >= HEAD).then(|| Arc::new(Box::from(key))) }
+        let mut head = [0; HEAD_BYTES];
+        let inline_len = key.len().min(HEAD_BYTES - 1);
+        head[..inline_len].copy_from_slice(&key[..inline_len]);
+        head[HEAD_BYTES - 1] = key.len().min(HEAD_BYTES) as u8;
+        Self { head, whole: (key.len() >= HEAD_BYTES).then(|| Arc::new(Box::from(key))) }
     }
 
     #[inline]
     pub fn as_slice(&self) -> &[u8] {
         match &self.whole {
             Some(whole) => whole,
-            None => &self.head[..usize::from(self.head[HEAD - 1])],
+            None => &self.head[..usize::from(self.head[HEAD_BYTES - 1])],
         }
     }
 
@@ -56,7 +56,7 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
-        for index in 0..HEAD / 8 {
+        for index in 0..HEAD_BYTES / 8 {
             let (one, other) = (self.word(index), other.word(index));
             if one != other {
                 return if one < other { Ordering::Less } else { Ordering::Greater };

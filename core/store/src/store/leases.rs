@@ -20,7 +20,7 @@ pub const TTL_MAX: Span = Span::secs(100 * 365 * 24 * 3600);
 /// Approximate memory use of a lease without keys, in bytes.
 pub(super) const LEASE_BYTES: u64 = 150;
 
-/// The times of a lease.
+/// The TTL and expiry time of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Expiry {
     pub ttl: Span,
@@ -32,13 +32,13 @@ pub(super) struct Expiry {
 struct Lease {
     expiry: Expiry,
     keys: BTreeSet<Key>,
-    /// Bytes of the watch events that the end of the lease will cause. It deletes all its keys at one revision.
+    /// Bytes of watch events that ending the lease will cause: all its keys are deleted at one revision.
     deletion_bytes: usize,
 }
 
 /// All leases.
 ///
-/// - `ends` has each lease once, at the time when it ends.
+/// - `ends` holds one entry per lease, ordered by expiry time.
 /// - `fingerprint` is the sum of the leases' hashes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Leases {
@@ -83,7 +83,7 @@ impl Leases {
         self.leases.contains_key(&lease)
     }
 
-    /// The times of a lease that has not expired.
+    /// The [`Expiry`] of a lease that has not expired.
     pub fn expiry(&self, lease: LeaseId, log_time: Time) -> Option<Expiry> {
         self.leases.get(&lease).map(|lease| lease.expiry).filter(|expiry| expiry.end > log_time)
     }
@@ -166,7 +166,7 @@ impl Leases {
 
     // ---- Snapshots.
 
-    /// Saves the times of a lease for the snapshot in progress, before they change.
+    /// Saves a lease's [`Expiry`] for the snapshot in progress, before it changes.
     fn keep(&mut self, lease: LeaseId) {
         if let Some(capture) = &mut self.capture {
             capture.keep(&lease, || self.leases.get(&lease).map(|lease| lease.expiry));

@@ -65,9 +65,9 @@ const ALARMS_MAX: usize = 128;
 
 /// The key-value store.
 ///
-/// - `revision` never decreases. Every retained change has a revision of at most that.
-/// - `sum` is the sum of the entries' hashes, `bytes` that of their weights.
-/// - A key is attached to a lease in `leases` exactly if its entry names that lease.
+/// - `revision` never decreases, and no retained change has a higher one.
+/// - `sum` is the sum of the entries' hashes, and `bytes` is the sum of their weights (approximate memory use).
+/// - A key is attached to a lease in `leases` if and only if its entry refers to that lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Store {
     limits: Limits,
@@ -157,7 +157,7 @@ impl Store {
         self.bytes + self.leases.bytes()
     }
 
-    /// A key with its value.
+    /// Returns the value and metadata of a key.
     pub fn get(&self, key: &[u8]) -> Option<(&[u8], Metadata)> {
         self.entries.get(key).map(|entry| (&*entry.value, entry.metadata))
     }
@@ -210,7 +210,7 @@ impl Store {
         Some(entry)
     }
 
-    /// Subtracts a replaced entry from all sums, and moves its key to another lease.
+    /// Subtracts a replaced or removed entry from all sums, and moves its key to `lease`.
     fn forget(&mut self, key: &Key, before: &Entry, lease: LeaseId) {
         self.sum = self.sum.wrapping_sub(before.hash);
         self.bytes -= before.weight(key);

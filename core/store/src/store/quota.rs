@@ -1,15 +1,15 @@
 //! Admission of writes while the store is over its quota ([`Limits::state`](super::Limits::state)), or has an alarm.
 //!
-//! The quota blocks only growth. An operator who cleans up needs locks, and running programs keep their counters, so
-//! three kinds of requests are still admitted:
+//! The quota blocks only growth. An operator who cleans up needs locks, and running programs must update their
+//! counters, so three kinds of requests are still admitted:
 //! - those that cause no net growth of the state;
 //! - those that add at most [`SLACK`] bytes, which is less than any new key;
 //! - new leases, and short keys with a lease, while all such leases and keys fit into the reserve. The reserve does
-//!   not depend on the rest of the state, because writes that were admitted together may exceed the quota by far.
+//!   not depend on the rest of the state, because writes that were admitted together may far exceed the quota.
 //!
-//! A request is judged by the state at admission, but the state may differ when it is executed. So the first two kinds
-//! are admitted only while the state is below a ceiling. Above the ceiling, both branches of a transaction count, and
-//! deletions do not offset puts.
+//! A request is checked against the state at admission, but the state may differ when it is executed. So the first
+//! two kinds are admitted only while the state is below a ceiling. Above the ceiling, both branches of a transaction
+//! count, and deletions do not offset puts.
 
 use super::{ENTRY_BYTES, Entry, Key, Store, leases::LEASE_BYTES};
 use crate::{Attach, List, Operation, Put, reply::Writer};
@@ -18,12 +18,12 @@ use iosdb_core::{LeaseId, Revision, message::AlarmKind, service::RequestError};
 
 /// Bytes by which a request may lengthen existing values.
 const SLACK: u64 = 64;
-/// Maximum combined length of a key and its value, in bytes, for using the reserve. A lock fits; a Kubernetes event
-/// does not.
+/// An entry may use the reserve only if its key and value total at most this many bytes. A lock fits; a Kubernetes
+/// event does not.
 const RESERVED_ENTRY_MAX: usize = 512;
 /// The reserve is a sixteenth of the quota, and at least this many bytes.
 const RESERVE_MIN: u64 = 256 << 10;
-/// The ceiling exceeds the quota by a quarter, but at least by this many bytes, which is the size of a leader's queue.
+/// The ceiling is 25% above the quota, but at least this many bytes (the size of a leader's queue) above it.
 const HEADROOM_MIN: u64 = 64 << 20;
 /// At most this many keys of a deletion count as freed space. This bounds the time of the check.
 const DELETED_KEYS_MAX: usize = 128;
@@ -47,8 +47,8 @@ impl Store {
         let mut growth = Growth::default();
         self.estimate(operations, is_below_ceiling, &mut growth, &mut Writer::new(&mut Vec::new()));
         let allowance = if is_below_ceiling { growth.freed + SLACK } else { 0 };
-        let has_reserve = self.reserve_used() + growth.reserved <= (quota / 16).max(RESERVE_MIN);
-        let added = growth.added + if has_reserve { 0 } else { growth.reserved };
+        let fits_reserve = self.reserve_used() + growth.reserved <= (quota / 16).max(RESERVE_MIN);
+        let added = growth.added + if fits_reserve { 0 } else { growth.reserved };
         if added > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
     }
 
@@ -57,17 +57,17 @@ impl Store {
         self.leases.bytes() + self.reserved_bytes
     }
 
-    /// Adds the effect of `operations` to `growth`. If `predicts` is set, only the branches that the current state
-    /// selects count; otherwise both branches do. `writer` limits the number of keys that conditions visit.
+    /// Adds the effect of `operations` to `growth`. With `trusts_state`, counts only the branch that the current state
+    /// selects; otherwise counts both. `writer` limits the number of keys that conditions visit.
     fn estimate(
         &self,
         operations: List<'_, Operation<'_>>,
-        predicts: bool,
+        trusts_state: bool,
         growth: &mut Growth,
         writer: &mut Writer<'_>,
     ) {
         for operation in operations.items() {
-            if !predicts && let Operation::Put(Put { key, lease: Attach::To(LeaseId::NONE), .. }) = operation {
+            if !trusts_state && let Operation::Put(Put { key, lease: Attach::To(LeaseId::NONE), .. }) = operation {
                 // Detaching a key from its lease counts as growth. Otherwise the reserve could be refilled endlessly.
                 growth.added += self.entries.get(key).map_or(0, |entry| entry.reserved_weight(&Key::new(key)));
             }
@@ -86,10 +86,10 @@ impl Store {
                     growth.freed += deleted.filter_map(|(key, entry)| Some(entry?.weight(key))).sum::<u64>();
                 }
                 Operation::If { compares, then, otherwise } => {
-                    let held = self.all_hold(compares, writer).ok().filter(|_| predicts);
+                    let held = self.all_hold(compares, writer).ok().filter(|_| trusts_state);
                     for (branch, condition) in [(then, true), (otherwise, false)] {
                         if held.is_none_or(|held| held == condition) {
-                            self.estimate(branch, predicts, growth, writer);
+                            self.estimate(branch, trusts_state, growth, writer);
                         }
                     }
                 }

@@ -1,4 +1,4 @@
-//! Reads of the store: ranges of keys in the current state or in an earlier one, and conditions on keys.
+//! Reads of the store: ranges of keys at the current or an earlier revision, and conditions on keys.
 
 use super::{Entry, Store, key::Key};
 use crate::{
@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
 use iosdb_core::Revision;
 
-/// Maximum number of keys that one range visits. The reply then names the key at which to continue, so that other
-/// requests do not wait behind a long read.
+/// Maximum number of keys that one range visits. This keeps other requests from waiting behind a long read. A reply
+/// that hits the limit includes the key at which to continue.
 pub const VISITED_MAX: usize = 10_000;
 
 /// Whether a result may be paginated.

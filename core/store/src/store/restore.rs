@@ -1,4 +1,4 @@
-//! The store's part in a [restore](iosdb_core::backup): it forgets its history, and its leases get new ids.
+//! The store's part in a [restore](iosdb_core::backup): it drops its history, and its leases get new ids.
 
 use super::{Entry, History, Position, Store, leases::Expiry};
 use crate::Metadata;
@@ -17,28 +17,28 @@ impl Store {
     /// id counter.
     pub(super) fn forget_old_cluster(&mut self, leases: RestoredLeases) -> u64 {
         // A backup has no history, but its entries still hold history positions. New changes must not reuse them.
-        let changes = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
-        let end = changes.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
-        let until = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
-        while let Some(lease) = self.leases.next_expired(until) {
+        let positions = self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.change.0);
+        let next_position = positions.filter(|change| *change < SNAPSHOT_COUNTER_MAX).max().map_or(0, |last| last + 1);
+        let expiry_cutoff = if leases == RestoredLeases::Drop { Time::NEVER } else { self.log_time };
+        while let Some(lease) = self.leases.next_expired(expiry_cutoff) {
             for key in self.leases.end(lease).unwrap_or_default() {
                 self.remove(&key);
             }
         }
-        self.history = History::new(Position(end), self.revision);
+        self.history = History::new(Position(next_position), self.revision);
         self.alarms.clear();
         self.revision.0.max(self.leases.counter)
     }
 
-    /// Continues revisions and lease ids at `first`. Each lease gets a new id and its full time to live.
+    /// Moves the revision and the lease id counter to `first`. Each lease gets a new id and its full time to live.
     pub(super) fn continue_at(&mut self, first: u64) {
         self.revision = Revision(first);
         self.history.compact(self.revision);
         self.leases.counter = first;
-        let old: Vec<LeaseId> = self.leases().collect();
+        let old_ids: Vec<LeaseId> = self.leases().collect();
         // All new ids are allocated before any old lease is removed, so no new id equals an old one.
-        let new: Vec<LeaseId> = old.iter().map(|_| self.leases.next_from_counter()).collect();
-        for (old, lease) in old.into_iter().zip(new) {
+        let new_ids: Vec<LeaseId> = old_ids.iter().map(|_| self.leases.next_from_counter()).collect();
+        for (old, lease) in old_ids.into_iter().zip(new_ids) {
             let Expiry { ttl, .. } = self.leases.expiry(old, self.log_time).expect("it is not over");
             self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl });
             for key in self.leases.end(old).unwrap_or_default() {

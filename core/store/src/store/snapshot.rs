@@ -4,10 +4,10 @@
 //! head    00  revision  log time  compacted revision  position of the first change  [next lease id  [alarm...]]
 //! lease   01  id  ttl  end                                                                  in the order of ids
 //! entry   02  created  modified  version  lease  change  key  value                         in the order of keys
-//! change  03  revision  deletes u8  key  had u8  [created modified version lease change  value]   in their order
+//! change  03  revision  deletes u8  key  had u8  [created modified version lease change  value]   oldest first
 //! ```
-//! The next lease id is 0 unless the cluster was restored. Numbers have 64 bits,
-//! keys have their length before them, and a value takes the rest of its part.
+//! The next lease id is 0 unless the cluster was restored. Numbers have 64 bits, keys are length-prefixed, and a value
+//! takes the rest of its part.
 
 use super::{
     Entry, Store,

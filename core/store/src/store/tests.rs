@@ -27,7 +27,7 @@ pub(super) struct Harness {
 }
 
 impl Harness {
-    /// Applies a request as a batch of its own, and checks what must hold after any request.
+    /// Applies a request as a batch of its own, and checks the invariants.
     pub fn raw(&mut self, request: &[u8]) -> Vec<u8> {
         self.index += 1;
         let at = Applied { index: Index(self.index), position: 0, log_time: self.log_time, caller: Default::default() };
@@ -54,7 +54,7 @@ impl Harness {
         show(&self.run(&[operation]))
     }
 
-    /// Applies a request and compares the results and the revision.
+    /// Applies a request and asserts the results and the revision.
     fn check(&mut self, operations: &[Operation<'_>], revision: u64, results: &str) {
         assert_eq!(show(&self.run(operations)), results, "{operations:?}");
         assert_eq!(self.store.revision(), Revision(revision), "{operations:?}");
@@ -137,7 +137,7 @@ fn revisions_and_versions_track_writes() {
     harness.check(&[GET], 4, "k=1@2.4.2");
     harness.check(&[DELETE], 5, "deleted 1");
     harness.check(&[DELETE], 5, "deleted 0");
-    // A key that is deleted and put again starts anew.
+    // A key that is deleted and put again restarts at version 1.
     harness.check(&[put(b"k", b"")], 6, "ok");
     harness.check(&[GET, Operation::count(Keys::ALL)], 6, "k=@6.6.1; 2");
 }
@@ -245,27 +245,27 @@ fn a_range_is_limited_ordered_and_filtered() {
         Operation::Range(Range { part: Part::Keys, ..range })
     }
     let mut end = Vec::new();
-    let with_a = Range::new(Keys::with_prefix(b"a", b"", &mut end));
+    let prefix_a = Range::new(Keys::with_prefix(b"a", b"", &mut end));
     for (range, result) in [
         (Range::new(Keys::ALL), "=@3.3.1 a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1 b=@2.2.1"),
-        (with_a, "a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
-        (Range { limit: 4, ..with_a }, "a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
-        (Range { limit: 2, ..with_a }, "a=@5.5.1 ab=@4.8.2 more from a\\xff"),
-        (Range { limit: 0, ..with_a }, "0 more from a"),
+        (prefix_a, "a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
+        (Range { limit: 4, ..prefix_a }, "a=@5.5.1 ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
+        (Range { limit: 2, ..prefix_a }, "a=@5.5.1 ab=@4.8.2 more from a\\xff"),
+        (Range { limit: 0, ..prefix_a }, "0 more from a"),
         (Range::new(Keys::Between(b"ab", b"b")), "ab=@4.8.2 a\\xff=@6.6.1 a\\xff\\xff=@7.7.1"),
         (Range::new(Keys::Between(b"b", b"a")), "0"),
         (Range { modified: (Revision(7), Revision(8)), ..Range::new(Keys::ALL) }, "ab=@4.8.2 a\\xff\\xff=@7.7.1"),
         (Range { created: (Revision(0), Revision(3)), ..Range::new(Keys::ALL) }, "=@3.3.1 b=@2.2.1"),
         (
-            Range { order: Order { by: By::Modified, descending: true }, limit: 2, ..with_a },
+            Range { order: Order { by: By::Modified, descending: true }, limit: 2, ..prefix_a },
             "ab=@4.8.2 a\\xff\\xff=@7.7.1 more from ",
         ),
         (
-            Range { order: Order { by: By::Value, descending: false }, limit: 9, ..with_a },
+            Range { order: Order { by: By::Value, descending: false }, limit: 9, ..prefix_a },
             "a\\xff=@6.6.1 a=@5.5.1 ab=@4.8.2 a\\xff\\xff=@7.7.1",
         ),
         (
-            Range { order: Order { by: By::Key, descending: true }, limit: 9, ..with_a },
+            Range { order: Order { by: By::Key, descending: true }, limit: 9, ..prefix_a },
             "a\\xff\\xff=@7.7.1 a\\xff=@6.6.1 ab=@4.8.2 a=@5.5.1",
         ),
     ] {
@@ -306,7 +306,7 @@ fn long_range_is_paginated_at_one_revision() {
     };
     assert_eq!(pages(Range::new(Keys::ALL)), (4, keys.clone()));
     let (count, found) = pages(Range { limit: 12, ..Range::new(Keys::ALL) });
-    assert_eq!((count, found.len()), (2, 12), "a limit is for all pages");
+    assert_eq!((count, found.len()), (2, 12), "the limit applies across pages");
 
     assert_eq!(show(&harness.run(&[put(b"z", b""), ALL])), TOO_LARGE);
     assert_eq!(harness.store.get(b"z"), None);
@@ -316,9 +316,10 @@ fn long_range_is_paginated_at_one_revision() {
         harness.store.apply(&at, &encode(&[put(&key.to_be_bytes(), b"")]).unwrap(), &mut Vec::new());
     }
     let mut reply = Vec::new();
-    let few = Range { keys: Keys::Between(b"", b"a"), modified: (Revision(0), Revision(1)), ..Range::new(Keys::ALL) };
-    harness.store.query(&encode(&[Operation::Range(few)]).unwrap(), &mut reply);
-    assert_eq!(show(&reply), "0 more from \\x00\\x00\\'\\x10", "visiting keys has a limit, too");
+    let filtered =
+        Range { keys: Keys::Between(b"", b"a"), modified: (Revision(0), Revision(1)), ..Range::new(Keys::ALL) };
+    harness.store.query(&encode(&[Operation::Range(filtered)]).unwrap(), &mut reply);
+    assert_eq!(show(&reply), "0 more from \\x00\\x00\\'\\x10", "the number of visited keys is limited too");
 }
 
 #[test]
@@ -348,9 +349,9 @@ fn old_revisions_are_read_until_they_are_compacted() {
             .starts_with("refused: that revision is in the future")
     );
     // A higher revision could overflow the counter, which would stop every replica.
-    let endless = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
-    assert_eq!(check(&endless), Err(BadRequest::TooHigh));
-    assert_eq!(show(&harness.raw(&endless)), "refused: the bytes are not a request of the store");
+    let raise_to_max = encode_list(&[Operation::Raise { revision: Revision(u64::MAX) }]);
+    assert_eq!(check(&raise_to_max), Err(BadRequest::TooHigh));
+    assert_eq!(show(&harness.raw(&raise_to_max)), "refused: the bytes are not a request of the store");
     harness.check(&[Operation::Raise { revision: Revision(100) }], 100, "done");
     harness.check(&[put(b"d", b"1")], 101, "ok");
     assert_eq!(harness.one(at(50)), states[4]);
@@ -366,19 +367,19 @@ fn the_history_is_compacted_when_it_is_too_large() {
     assert!((Revision(950)..Revision(970)).contains(&compacted), "{compacted}");
     harness.run(&[put(b"large", &[b'v'; 20_000])]);
     harness.run(&[put(b"large", b"small")]);
-    assert_eq!(harness.store.history.compacted(), harness.store.revision(), "the latest revision stays");
+    assert_eq!(harness.store.history.compacted(), harness.store.revision(), "only the latest revision is kept");
 }
 
 #[test]
 fn lease_expires_in_log_time_and_deletes_its_keys() {
     let mut harness = Harness::default();
     let lease = LeaseId(7);
-    let with = |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(lease), previous: false });
-    harness.check(&[with(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
+    let attach = |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(lease), previous: false });
+    harness.check(&[attach(b"k", lease)], 1, "refused: lease 7 has ended or never existed");
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "lease 7 10s");
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 1, "refused: lease 7 exists already");
     harness.check(&[Operation::Grant { lease: LeaseId::NONE, ttl: Span(1) }], 1, "lease 40000 100ms");
-    harness.check(&[with(b"a", lease), with(b"b", lease), with(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
+    harness.check(&[attach(b"a", lease), attach(b"b", lease), attach(b"c", LeaseId(0x40000))], 2, "ok; ok; ok");
     harness.log_time = Time::ZERO + Span::secs(4);
     harness.check(&[Operation::ShowLease { lease, keys: true }], 3, "lease 7 6s of 10s a b");
     let both = encode_list(&[lease, LeaseId(0x40000)]);
@@ -392,14 +393,14 @@ fn lease_expires_in_log_time_and_deletes_its_keys() {
     assert_eq!(harness.store.next_expiry(), None);
 
     harness.check(&[Operation::Grant { lease, ttl: Span::secs(10) }], 5, "lease 7 10s");
-    harness.check(&[with(b"a", lease), with(b"b", lease)], 6, "ok; ok");
+    harness.check(&[attach(b"a", lease), attach(b"b", lease)], 6, "ok; ok");
     harness.check(&[Operation::Revoke { lease }], 7, "done");
     harness.check(&[ALL, Operation::count(Keys::ALL)], 7, "0; 0");
     harness.check(&[Operation::Revoke { lease }], 7, "refused: lease 7 has ended or never existed");
 }
 
 #[test]
-fn no_small_request_has_a_large_result() {
+fn small_requests_with_too_large_results_are_refused() {
     let mut harness = Harness::default();
     let value = vec![b'v'; 300_000];
     let keys: Vec<[u8; 1]> = (0..8).map(|key| [key]).collect();
@@ -407,7 +408,7 @@ fn no_small_request_has_a_large_result() {
     for (value, previous) in [(None, false), (Some(b"".as_slice()), true)] {
         let put = |key| Operation::Put(Put { key, value, lease: Attach::Keep, previous });
         let puts: Vec<_> = keys.iter().map(|key| put(key)).collect();
-        assert_eq!(show(&harness.run(&puts)), TOO_LARGE, "values that are kept, or returned");
+        assert_eq!(show(&harness.run(&puts)), TOO_LARGE, "kept and returned values count toward the limit");
         assert!(!show(&harness.run(&puts[..6])).contains("refused"));
     }
 
@@ -439,7 +440,7 @@ fn the_deletions_of_one_revision_fit_into_one_message() {
         |key, lease| Operation::Put(Put { key, value: Some(b""), lease: Attach::To(LeaseId(lease)), previous: false });
     let attached = keys.iter().take_while(|key| !show(&harness.run(&[attach(key, 1)])).contains("refused")).count();
     assert_eq!(attached, reply::DELETIONS_MAX / 100_053);
-    assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "it is attached already");
+    assert_eq!(show(&harness.run(&[attach(&keys[0], 1)])), "ok", "the key is already attached");
     keys[attached..].iter().for_each(|key| _ = harness.run(&[attach(key, 0)]));
     let (all, revoke) = (
         Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false },
@@ -496,16 +497,16 @@ fn requests_are_checked_before_they_are_proposed() {
     assert_eq!(check(&harness, Access::Write, &[GET; 8]), refusal(60, 64));
     assert_eq!(check(&harness, Access::Read, &[GET, DELETE]), Err("Invalid(\"a read cannot write\")".to_string()));
     let then = encode_list(&[put(b"keys", b"")]);
-    let hidden = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
-    assert_eq!(check(&harness, Access::Write, &[hidden]), refusal(3, 4));
-    assert_eq!(check(&harness, Access::Read, &[hidden]), Err("Invalid(\"a read cannot write\")".to_string()));
+    let nested = Operation::If { compares: List::new(b""), then: List::new(&then), otherwise: List::new(b"") };
+    assert_eq!(check(&harness, Access::Write, &[nested]), refusal(3, 4));
+    assert_eq!(check(&harness, Access::Read, &[nested]), Err("Invalid(\"a read cannot write\")".to_string()));
 }
 
 #[test]
 fn malformed_requests_are_rejected() {
     let compares = encode_list(&[Compare::absent(b"a"), Compare::value(b"a", b"1")]);
     let then = encode_list(&[put(b"a", b""), GET]);
-    let every = [
+    let operations = [
         Operation::Range(Range {
             at: Revision(1),
             limit: 2,
@@ -522,14 +523,14 @@ fn malformed_requests_are_rejected() {
         Operation::PutSequential { prefix: b"q", value: b"1", lease: LeaseId(1) },
         Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(b"") },
     ];
-    let bytes = encode(&every).unwrap();
-    assert_eq!(List::<Operation<'_>>::new(&bytes).items().collect::<Vec<_>>(), every);
-    let ends: Vec<usize> = (0..every.len()).map(|count| encode_list(&every[..count]).len()).collect();
+    let bytes = encode(&operations).unwrap();
+    assert_eq!(List::<Operation<'_>>::new(&bytes).items().collect::<Vec<_>>(), operations);
+    let ends: Vec<usize> = (0..operations.len()).map(|count| encode_list(&operations[..count]).len()).collect();
     for end in 0..bytes.len() {
-        let whole = end > 0 && ends.contains(&end);
-        assert_eq!(check(&bytes[..end]).is_ok(), whole, "prefix of {end}");
+        let is_at_boundary = end > 0 && ends.contains(&end);
+        assert_eq!(check(&bytes[..end]).is_ok(), is_at_boundary, "prefix of {end}");
     }
-    for alone in [
+    for single in [
         Operation::Grant { lease: LeaseId(1), ttl: Span(1) },
         Operation::Refresh { leases: List::new(b"12345678") },
         Operation::Revoke { lease: LeaseId(1) },
@@ -539,8 +540,8 @@ fn malformed_requests_are_rejected() {
         Operation::Raise { revision: Revision(1) },
         Operation::Alarm { alarm: Alarm { member: 7, kind: iosdb_core::message::AlarmKind::Corrupt }, is_active: true },
     ] {
-        assert_eq!(List::<Operation<'_>>::new(&encode(&[alone]).unwrap()).items().collect::<Vec<_>>(), [alone]);
-        assert_eq!(encode(&[alone, GET]), Err(BadRequest::NotAlone(alone.name())));
+        assert_eq!(List::<Operation<'_>>::new(&encode(&[single]).unwrap()).items().collect::<Vec<_>>(), [single]);
+        assert_eq!(encode(&[single, GET]), Err(BadRequest::NotAlone(single.name())));
     }
     assert_eq!(encode(&[]), Err(BadRequest::Empty));
     assert_eq!(encode(&[GET; OPERATIONS_MAX + 1]), Err(BadRequest::TooMany));
@@ -553,8 +554,8 @@ fn malformed_requests_are_rejected() {
     }
     // Invalid bytes that bypassed validation are refused when they are executed.
     let mut harness = Harness::default();
-    let half = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
-    assert_eq!(show(&harness.raw(&half)), "refused: the bytes are not a request of the store");
+    let half_valid = [&encode_list(&[put(b"k", b"1")])[..], b"\x63"].concat();
+    assert_eq!(show(&harness.raw(&half_valid)), "refused: the bytes are not a request of the store");
 }
 
 fn events(store: &Store, watch: Watch<'_>, from: u64, room: usize) -> String {
@@ -581,7 +582,7 @@ fn a_watch_sees_each_change_once_and_in_order() {
         events(&harness.store, all, 1, 9999),
         "2: a=1@2.2.1; 2: b=1@2.2.1; 3: a=2@2.3.2; 4: deleted a=@0.4.0; 4: c=1@4.4.1; 5: a=3@5.5.1; next 6"
     );
-    assert_eq!(events(&harness.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is not divided");
+    assert_eq!(events(&harness.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is never split");
     let previous = Watch { previous: true, no_puts: true, ..all };
     assert_eq!(events(&harness.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
     let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
@@ -606,7 +607,7 @@ fn allow_rewrites_permits_several_writes_to_one_key() {
     assert_eq!(
         (&harness.store.history, &harness.store.entries),
         (&before.history, &before.entries),
-        "it is taken back"
+        "the request is rolled back"
     );
     harness.run(&rewrites);
     assert_eq!(

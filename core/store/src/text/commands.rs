@@ -69,7 +69,7 @@ const ALIASES: [(&[u8], &[u8]); 5] =
 fn canonical(name: &[u8]) -> &[u8] {
     let names = VERBS.iter().filter_map(|verb| verb.name.split(' ').next()).map(str::as_bytes);
     let mut all = names.map(|name| (name, name)).chain(ALIASES);
-    all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, meaning)| meaning)
+    all.find(|(known, _)| known.eq_ignore_ascii_case(name)).map_or(name, |(_, resolved)| resolved)
 }
 
 /// The options of a command, with their defaults.
@@ -83,7 +83,7 @@ struct Options {
     is_sequential: bool,
 }
 
-/// Whether a command takes this word as an option, if it is not in quotes.
+/// Whether `word`, when unquoted, is an option of `command`.
 pub fn is_option(command: &[u8], word: &[u8]) -> bool {
     let known: &[&[u8]] = match canonical(command) {
         b"get" | b"ls" => &[b"--prefix", b"--at", b"--rev", b"--limit", b"--keys-only"],
@@ -117,10 +117,10 @@ impl Options {
                 arguments.push(&*word.bytes);
                 continue;
             }
-            let (name, attached) = split_option(&word.bytes);
+            let (name, inline_value) = split_option(&word.bytes);
             let shown = name.escape_ascii();
             let mut value = || {
-                attached.or_else(|| words.next().map(|word| &*word.bytes)).ok_or_else(|| {
+                inline_value.or_else(|| words.next().map(|word| &*word.bytes)).ok_or_else(|| {
                     InvalidCommand(format!(
                         "{shown} needs a word after it; write \"{shown}\" with quotes if it is data"
                     ))
@@ -129,7 +129,7 @@ impl Options {
             match name {
                 b"--prefix" => {
                     options.is_prefix = true;
-                    arguments.extend(attached);
+                    arguments.extend(inline_value);
                 }
                 b"--at" | b"--rev" => options.at = Revision(number(value()?)?),
                 b"--limit" => options.limit = number(value()?)?,
@@ -137,7 +137,7 @@ impl Options {
                     let id = value()?;
                     options.lease = if id == b"keep" { Attach::Keep } else { Attach::To(lease(id)?) };
                 }
-                _ if attached.is_some() => return Err(InvalidCommand(format!("{shown} takes no value"))),
+                _ if inline_value.is_some() => return Err(InvalidCommand(format!("{shown} takes no value"))),
                 b"--keys-only" => options.part = Part::Keys,
                 _ => options.is_sequential = true,
             }
@@ -238,19 +238,19 @@ fn parse<T: FromStr>(word: &[u8], error: &str) -> Result<T, InvalidCommand> {
     parsed.ok_or_else(|| InvalidCommand(format!("\"{}\" is {error}", word.escape_ascii())))
 }
 
-/// The error for a command that cannot be parsed, with advice.
+/// The error for a command that cannot be parsed, with a hint on how to fix it.
 fn usage_error(name: &str, given: usize) -> InvalidCommand {
     let Some(verb) = VERBS.iter().find(|verb| verb.name == name) else {
         let names: Vec<&str> = VERBS.iter().map(|verb| verb.name).collect();
         return InvalidCommand(format!("there is no {name:?}; the commands are {}", names.join(", ")));
     };
-    let taken = verb.arguments.split_whitespace().count();
-    if taken == 0 {
+    let expected = verb.arguments.split_whitespace().count();
+    if expected == 0 {
         return InvalidCommand(format!("{name} takes no words after it"));
     }
-    let hint = if given > taken { "put a word with spaces in quotes" } else { "an empty word is written \"\"" };
-    let words = if taken == 1 { "word" } else { "words" };
-    InvalidCommand(format!("{name} takes {taken} {words}, {}, not {given}; {hint}", verb.arguments))
+    let hint = if given > expected { "put a word with spaces in quotes" } else { "an empty word is written \"\"" };
+    let words = if expected == 1 { "word" } else { "words" };
+    InvalidCommand(format!("{name} takes {expected} {words}, {}, not {given}; {hint}", verb.arguments))
 }
 
 /// Joins the results of several operations. Clears `is_complete` if one of them is incomplete.
@@ -259,8 +259,9 @@ pub(super) fn format_outcomes(
     outcomes: &[OperationReply<'_>],
     is_complete: &mut bool,
 ) -> Vec<u8> {
-    let both = operations.into_iter().flatten().zip(outcomes);
-    both.map(|(operation, outcome)| format_outcome(&operation, outcome, is_complete))
+    let paired = operations.into_iter().flatten().zip(outcomes);
+    paired
+        .map(|(operation, outcome)| format_outcome(&operation, outcome, is_complete))
         .collect::<Vec<_>>()
         .join(&b"; "[..])
 }
@@ -302,9 +303,9 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
 /// Whether `otherwise` is the else branch of [`Transaction::compare_and_set`]. The result of such a transaction shows
 /// only whether the value was written.
 fn is_compare_and_set(otherwise: List<'_, Operation<'_>>) -> bool {
-    let is_key =
+    let is_keys_only_get =
         |operation| matches!(operation, Some(Operation::Range(Range { keys: Keys::One(_), part: Part::Keys, .. })));
-    otherwise.into_iter().next().is_some_and(is_key)
+    otherwise.into_iter().next().is_some_and(is_keys_only_get)
 }
 
 fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) -> Vec<u8> {

@@ -20,7 +20,7 @@ use iosdb_core::Revision;
 const FIELDS: [&str; 5] = ["value", "version", "created", "modified", "lease"];
 const RELATIONS: [(&str, Relation); 4] =
     [("=", Relation::Equal), ("!=", Relation::NotEqual), ("<", Relation::Less), (">", Relation::Greater)];
-/// The maximum number of characters of an unexpected word that an error quotes.
+/// An error message quotes at most this many characters of an unexpected word.
 const QUOTED_MAX: usize = 40;
 
 /// A line, and the part of it that is not parsed yet.
@@ -45,17 +45,17 @@ enum Terminator {
 /// Parses a line into the operations of one request.
 pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0 };
-    parser.go_to(line);
+    parser.advance_to(line);
     parser.commands(request).map(drop)
 }
 
 /// Splits a line with one command into words.
 pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     let mut parser = Parser { line, rest: "", depth: 0 };
-    parser.go_to(line);
+    parser.advance_to(line);
     let mut words: Vec<Word<'_>> = Vec::new();
     loop {
-        match parser.after(words.last())? {
+        match parser.take_terminator(words.last())? {
             None => words.extend(parser.word()?),
             Some(Terminator::Line) => return Ok(words.into_iter().map(|word| word.bytes.into_owned()).collect()),
             Some(_) => return Err(InvalidCommand("this command needs a line of its own".to_string())),
@@ -64,7 +64,7 @@ pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
 }
 
 impl<'l> Parser<'l> {
-    fn go_to(&mut self, rest: &'l str) {
+    fn advance_to(&mut self, rest: &'l str) {
         self.rest = rest.trim_start_matches(' ');
     }
 
@@ -76,9 +76,9 @@ impl<'l> Parser<'l> {
     /// Parses commands up to the end of the line, or of the enclosing branch.
     fn commands(&mut self, request: &mut Vec<u8>) -> Result<Terminator, InvalidCommand> {
         loop {
-            let after = self.command(request)?;
-            if after != Terminator::Command {
-                return Ok(after);
+            let terminator = self.command(request)?;
+            if terminator != Terminator::Command {
+                return Ok(terminator);
             }
         }
     }
@@ -89,27 +89,27 @@ impl<'l> Parser<'l> {
             return self.transaction(at, request);
         }
         let mut words = Vec::new();
-        let after = loop {
-            if let Some(after) = self.after(words.last())? {
-                break after;
+        let terminator = loop {
+            if let Some(terminator) = self.take_terminator(words.last())? {
+                break terminator;
             }
             words.extend(self.word()?);
         };
         push_command(request, &words).map_err(|InvalidCommand(why)| {
-            let hint = match after {
+            let hint = match terminator {
                 Terminator::Else => "; to write the word else, put it in quotes",
                 Terminator::End => "; to write the word end, put it in quotes",
                 Terminator::Command | Terminator::Line => "",
             };
             error_at(at, format!("{why}{hint}"))
         })?;
-        Ok(after)
+        Ok(terminator)
     }
 
-    /// Returns the terminator if the command ends here. `last` is the command's last word so far.
-    fn after(&mut self, last: Option<&Word<'_>>) -> Result<Option<Terminator>, InvalidCommand> {
+    /// Consumes and returns the terminator if the command ends here. `last` is the command's last word so far.
+    fn take_terminator(&mut self, last: Option<&Word<'_>>) -> Result<Option<Terminator>, InvalidCommand> {
         if let Some(rest) = self.rest.strip_prefix(';').filter(|rest| rest.is_empty() || rest.starts_with(' ')) {
-            self.go_to(rest);
+            self.advance_to(rest);
             if self.rest.is_empty() {
                 let last = last.map_or(Cow::Borrowed(""), |word| String::from_utf8_lossy(&word.bytes));
                 return Err(InvalidCommand(format!(
@@ -121,13 +121,13 @@ impl<'l> Parser<'l> {
         if self.rest.is_empty() {
             return Ok(Some(Terminator::Line));
         }
-        for (word, after) in [("else", Terminator::Else), ("end", Terminator::End)] {
+        for (word, terminator) in [("else", Terminator::Else), ("end", Terminator::End)] {
             if self.depth > 0 && self.is_next(word) {
                 if last.is_none() {
                     return Err(self.unexpected("a command"));
                 }
                 self.take(word);
-                return Ok(Some(after));
+                return Ok(Some(terminator));
             }
         }
         Ok(None)
@@ -149,20 +149,20 @@ impl<'l> Parser<'l> {
             }
         }
         self.depth += 1;
-        let mut after = self.commands(&mut then)?;
-        if after == Terminator::Else {
-            after = self.commands(&mut otherwise)?;
+        let mut terminator = self.commands(&mut then)?;
+        if terminator == Terminator::Else {
+            terminator = self.commands(&mut otherwise)?;
         }
         self.depth -= 1;
         let lists = (List::new(&compares), List::new(&then), List::new(&otherwise));
         Operation::If { compares: lists.0, then: lists.1, otherwise: lists.2 }.encode(request);
-        match after {
+        match terminator {
             Terminator::Else if self.depth == 0 => Err(error_at(at, "this \"if\" has a second \"else\"".to_string())),
             Terminator::End => {
                 let end = Word { bytes: Cow::Borrowed(b"end"), is_quoted: false };
-                self.after(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
+                self.take_terminator(Some(&end))?.ok_or_else(|| self.unexpected("a semicolon or the end of the line"))
             }
-            after => Ok(after),
+            terminator => Ok(terminator),
         }
     }
 
@@ -172,30 +172,30 @@ impl<'l> Parser<'l> {
             let fields = FIELDS.join(", ");
             return Err(self.unexpected(&format!("a condition, such as version(KEY) = 0; the fields are {fields}")));
         };
-        self.go_to(rest);
+        self.advance_to(rest);
         let is_prefix = self.take("prefix");
         let key = self.key()?;
         let Some(rest) = self.rest.strip_prefix(')') else { return Err(self.unexpected("\")\" after the key")) };
-        self.go_to(rest);
-        let after = self.rest.trim_start_matches(['=', '!', '<', '>']);
-        let symbol = &self.rest[..self.rest.len() - after.len()];
+        self.advance_to(rest);
+        let after_symbol = self.rest.trim_start_matches(['=', '!', '<', '>']);
+        let symbol = &self.rest[..self.rest.len() - after_symbol.len()];
         let Some((_, relation)) = RELATIONS.into_iter().find(|(name, _)| *name == symbol) else {
             return Err(self.unexpected("=, !=, < or >"));
         };
-        self.go_to(after);
+        self.advance_to(after_symbol);
         let at = self.position();
         if self.rest.is_empty() || ["and", "then"].into_iter().any(|word| self.is_next(word)) {
             return Err(self.unexpected("a value"));
         }
         let value = self.word()?.ok_or_else(|| self.unexpected("a value"))?;
         let value = &*value.bytes;
-        let wrong = |InvalidCommand(why)| error_at(at, why);
+        let with_position = |InvalidCommand(why)| error_at(at, why);
         let target = match field {
             "value" => Target::Value(value),
-            "version" => Target::Version(number(value).map_err(wrong)?),
-            "created" => Target::Created(Revision(number(value).map_err(wrong)?)),
-            "modified" => Target::Modified(Revision(number(value).map_err(wrong)?)),
-            _ => Target::Lease(lease(value).map_err(wrong)?),
+            "version" => Target::Version(number(value).map_err(with_position)?),
+            "created" => Target::Created(Revision(number(value).map_err(with_position)?)),
+            "modified" => Target::Modified(Revision(number(value).map_err(with_position)?)),
+            _ => Target::Lease(lease(value).map_err(with_position)?),
         };
         let mut end = Vec::new();
         let keys = if is_prefix { Keys::with_prefix(key.as_bytes(), b"", &mut end) } else { Keys::One(key.as_bytes()) };
@@ -203,11 +203,11 @@ impl<'l> Parser<'l> {
         Ok(())
     }
 
-    /// Parses a key in parentheses, up to the closing one.
+    /// Parses a key in parentheses, up to the closing parenthesis.
     fn key(&mut self) -> Result<Cow<'l, str>, InvalidCommand> {
         if self.rest.starts_with(['"', '\'']) {
-            let (key, rest) = quotation(self.rest)?;
-            self.go_to(rest);
+            let (key, rest) = quoted_text(self.rest)?;
+            self.advance_to(rest);
             return Ok(Cow::Owned(key));
         }
         let key = &self.rest[..self.rest.find([' ', ')']).unwrap_or(self.rest.len())];
@@ -215,7 +215,7 @@ impl<'l> Parser<'l> {
         if key.is_empty() {
             return Err(self.unexpected("a key"));
         }
-        self.go_to(&self.rest[key.len()..]);
+        self.advance_to(&self.rest[key.len()..]);
         Ok(Cow::Borrowed(key))
     }
 
@@ -231,7 +231,7 @@ impl<'l> Parser<'l> {
     fn take(&mut self, word: &str) -> bool {
         let is_next = self.is_next(word);
         if is_next {
-            self.go_to(&self.rest[word.len()..]);
+            self.advance_to(&self.rest[word.len()..]);
         }
         is_next
     }
@@ -239,9 +239,9 @@ impl<'l> Parser<'l> {
     /// Takes the next word. Returns `None` for a semicolon that ends a command without words.
     fn word(&mut self) -> Result<Option<Word<'l>>, InvalidCommand> {
         let is_quoted = self.rest.starts_with(['"', '\'']);
-        let (word, rest) = if is_quoted { quoted(self.rest)? } else { plain(self.rest)? };
-        self.go_to(rest);
-        Ok(word.map(|word| Word { bytes: bytes(word), is_quoted }))
+        let (word, rest) = if is_quoted { quoted_word(self.rest)? } else { unquoted_word(self.rest)? };
+        self.advance_to(rest);
+        Ok(word.map(|word| Word { bytes: into_byte_cow(word), is_quoted }))
     }
 
     fn unexpected(&self, expected: &str) -> InvalidCommand {
@@ -257,7 +257,7 @@ fn error_at(at: usize, why: String) -> InvalidCommand {
     InvalidCommand(if at == 1 { why } else { format!("at character {at}: {why}") })
 }
 
-fn bytes(word: Cow<'_, str>) -> Cow<'_, [u8]> {
+fn into_byte_cow(word: Cow<'_, str>) -> Cow<'_, [u8]> {
     match word {
         Cow::Borrowed(word) => Cow::Borrowed(word.as_bytes()),
         Cow::Owned(word) => Cow::Owned(word.into_bytes()),
@@ -278,7 +278,7 @@ fn check_visible(word: &str) -> Result<(), InvalidCommand> {
 
 /// Parses an unquoted word at the start of `rest`. Returns the word, unless it is only a separator, and the text after
 /// it.
-fn plain(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
+fn unquoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
     let whole = &rest[..rest.find(' ').unwrap_or(rest.len())];
     let word = whole.strip_suffix(';').unwrap_or(whole);
     check_visible(word)?;
@@ -293,10 +293,10 @@ fn plain(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
 }
 
 /// Parses a quoted word at the start of `rest`. Returns the word and the text after it.
-fn quoted(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
-    let (word, after) = quotation(rest)?;
-    let ends = after.strip_prefix(';').unwrap_or(after);
-    if !ends.is_empty() && !ends.starts_with(' ') {
+fn quoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
+    let (word, after) = quoted_text(rest)?;
+    let trailing = after.strip_prefix(';').unwrap_or(after);
+    if !trailing.is_empty() && !trailing.starts_with(' ') {
         let word = &rest[..rest.len() - after.len()];
         return Err(InvalidCommand(format!("a word ends with its closing quote, but {word} goes on")));
     }
@@ -304,7 +304,7 @@ fn quoted(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
 }
 
 /// Parses a text in quotes at the start of `rest`. Returns the text, and the rest after the closing quote.
-fn quotation(rest: &str) -> Result<(String, &str), InvalidCommand> {
+fn quoted_text(rest: &str) -> Result<(String, &str), InvalidCommand> {
     let quote = rest.chars().next().expect("the caller looked");
     let mut text = String::new();
     let mut characters = rest.char_indices().skip(1).peekable();

@@ -1,4 +1,4 @@
-//! Tests of the text commands: their meaning, and the advice for invalid lines.
+//! Tests of the text commands: their meaning, and the error messages for invalid lines.
 
 use super::*;
 use crate::{
@@ -75,7 +75,7 @@ fn lines_and_answers() {
 }
 
 #[test]
-fn ranges_have_the_options_of_the_command_line() {
+fn ranges_accept_the_cli_options() {
     check(&[
         ("put a/1 x; put a/2 y; put b z", "OK; OK; OK"),
         ("put a/1 new; delete b", "OK; OK"),
@@ -92,7 +92,7 @@ fn ranges_have_the_options_of_the_command_line() {
 }
 
 #[test]
-fn leases_and_compactions_are_typed_like_other_commands() {
+fn leases_and_compaction_have_text_commands() {
     check(&[
         ("lease grant 10s", "10000"),
         ("put a 1 --lease 10000; put b 2", "OK; OK"),
@@ -108,7 +108,7 @@ fn leases_and_compactions_are_typed_like_other_commands() {
 }
 
 #[test]
-fn the_spellings_of_etcdctl_and_redis_cli_mean_the_same() {
+fn etcdctl_and_redis_cli_spellings_are_aliases() {
     for (line, same) in [
         ("SET a 1; Get a; del b; rm c; list", "put a 1; get a; delete b; delete c; ls"),
         ("if version(a) = 0 then set a 1 else del a", "if version(a) = 0 then put a 1 else delete a"),
@@ -131,7 +131,7 @@ fn lease_ttl_accepts_units_and_defaults_to_seconds() {
 }
 
 #[test]
-fn a_transaction_executes_the_branch_of_its_conditions() {
+fn conditions_select_the_branch_of_a_transaction() {
     check(&[
         ("if version(a) = 0 then put a 1 else get a", "true; OK"),
         ("if version(a) = 0 then put a 1 else get a", "false; 1"),
@@ -142,7 +142,7 @@ fn a_transaction_executes_the_branch_of_its_conditions() {
         ("if version(prefix b) = 1 and version(prefix c) = 0 then count else print", "true; 3"),
         ("if value('b 1') = x and value(\"b)\") != x then get a", "true; 2"),
         ("if version(prefix \"\") > 1 then get a else exists a; exists none", "false; true; false"),
-        // Conditions see the state before the line, and the line goes on after `end`.
+        // Conditions see the state before the line, and the line continues after `end`.
         ("put c 1; if version(c) = 0 then get c else get a end; get a", "OK; true; 1; 2"),
         ("if version(a) = 0 then get a else if version(b) = 0 then count end; get c", "false; true; 4; 1"),
         ("if version(a) > 0 then if version(a) > 9 then get a else get c else count", "true; false; 1"),
@@ -152,7 +152,7 @@ fn a_transaction_executes_the_branch_of_its_conditions() {
 }
 
 #[test]
-fn an_error_in_a_transaction_names_its_position() {
+fn an_error_in_a_transaction_reports_its_position() {
     for (line, error) in [
         (
             "if",
@@ -209,7 +209,7 @@ fn unquoted_words_are_literal() {
         (r"update k C:\dir\; get k", r"OK; C:\dir\"),
         ("update k O'Brien; get k", "OK; O'Brien"),
         ("update k --1; get k", "OK; --1"),
-        // Several spaces separate words like one.
+        // Repeated spaces count as one.
         ("  update  k   v  ;  get k ", "OK; v"),
     ]);
 }
@@ -271,8 +271,8 @@ fn typing_errors_do_not_become_data() {
     assert_eq!(terminal.execute_line("count"), "0");
     let many = alloc::vec!["count"; OPERATIONS_MAX].join("; ");
     assert!(parse_line(&many).is_ok());
-    let more = parse_line(&(many + "; count")).unwrap_err().to_string();
-    assert_eq!(more, "Invalid command: the request has more than 1024 operations");
+    let error = parse_line(&(many + "; count")).unwrap_err().to_string();
+    assert_eq!(error, "Invalid command: the request has more than 1024 operations");
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl Leadership {
         self.0.lease.proclaim(value.as_ref(), self.token()).await
     }
 
-    /// Lets the next candidate lead. Returns whether this client was the leader until now.
+    /// Lets the next candidate lead. Returns whether this client was still the leader.
     pub async fn resign(self) -> bool {
         self.0.release().await
     }

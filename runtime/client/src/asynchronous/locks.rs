@@ -40,7 +40,7 @@ impl Lock {
     }
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
-    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait for ever.
+    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait forever.
     pub fn within(self, limit: Duration) -> Self {
         Self { within: limit.into(), ..self }
     }
@@ -81,7 +81,7 @@ impl LockGuard {
         self.fence.compare().into()
     }
 
-    /// Releases the lock, and waits until the next client can get it. Returns whether it was held until now.
+    /// Releases the lock, and waits until the next client can get it. Returns whether it was still held.
     pub async fn release(self) -> bool {
         self.lease.release().await
     }
@@ -116,12 +116,12 @@ impl Lease {
         let options = ClaimOptions { target, ttl, give_up: now + within.max(store.timeout) };
         let claim = |seed| LimitedClaim { claim: Claim::new(options, seed), limit: now + within, is_queued: false };
         let recipe = RunningRecipe::start(store, Progress { value, ..Progress::default() }, claim)?;
-        let decided = |progress: &mut Progress| progress.holding.clone().map(Ok).or_else(|| progress.error().map(Err));
-        let Holding { lease, fence, .. } = recipe.progress.wait(decided).await.unwrap_or(Err(StoreError::CLOSED))?;
+        let outcome = |progress: &mut Progress| progress.holding.clone().map(Ok).or_else(|| progress.error().map(Err));
+        let Holding { lease, fence, .. } = recipe.progress.wait(outcome).await.unwrap_or(Err(StoreError::CLOSED))?;
         Ok((Self { recipe, id: lease }, fence))
     }
 
-    /// The id with which keys are attached to the lease.
+    /// The lease's id, used to attach keys to it.
     pub fn id(&self) -> LeaseId {
         self.id
     }
@@ -137,7 +137,7 @@ impl Lease {
         })
     }
 
-    /// Whether [`Lease::state`] is not [`LeaseState::Lost`].
+    /// Returns `true` unless [`Lease::state`] is [`LeaseState::Lost`].
     pub fn is_held(&self) -> bool {
         self.state() != LeaseState::Lost
     }
@@ -147,7 +147,7 @@ impl Lease {
         self.recipe.progress.wait(|progress| progress.holding.is_none().then_some(())).await;
     }
 
-    /// Revokes the lease and waits until its keys are deleted. Returns whether it was held until now.
+    /// Revokes the lease and waits until its keys are deleted. Returns whether it was still held.
     pub async fn release(self) -> bool {
         let was_held = self.is_held();
         self.recipe.input(RecipeInput::Release);
@@ -166,9 +166,9 @@ struct LimitedClaim {
 
 impl Recipe for LimitedClaim {
     fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
-        let before = out.len();
+        let first_new = out.len();
         self.claim.step(now, input, out);
-        for output in &out[before..] {
+        for output in &out[first_new..] {
             match output {
                 RecipeOutput::Report(Report::Waiting { .. }) => self.is_queued = true,
                 RecipeOutput::Report(Report::Held(_) | Report::Unconfirmed(_) | Report::Ended(_)) => {
@@ -179,9 +179,9 @@ impl Recipe for LimitedClaim {
         }
         if self.is_queued && self.limit <= now {
             self.is_queued = false;
-            let before = out.len();
+            let first_new = out.len();
             self.claim.step(now, RecipeInput::Release, out);
-            for output in &mut out[before..] {
+            for output in &mut out[first_new..] {
                 if let RecipeOutput::Report(Report::Ended(end)) = output {
                     *end = End::GivenUp;
                 }
@@ -249,7 +249,7 @@ pub(super) struct Progress {
     is_at_risk: bool,
     /// The latest reason why the claim had to wait, as a sentence.
     blocked_by: Option<String>,
-    /// The value of the claim's key, and the revision of the last proclamation that has changed it.
+    /// The value of the claim's key, and the revision of the last proclamation that changed it.
     pub value: Bytes,
     pub proclaimed: Option<Revision>,
     /// The proclamation in progress. It stays here if its future is dropped, so that a later proclamation does not get

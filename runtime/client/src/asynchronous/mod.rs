@@ -27,7 +27,7 @@
 //! | --- | --- |
 //! | a write | the outcome is [unknown](crate::Effect::Unknown): it is executed at most once, perhaps after later writes |
 //! | a read | none |
-//! | [`Lock::acquire`], [`Election::campaign`] | the client leaves the queue, or releases the lock if it has just got it |
+//! | [`Lock::acquire`], [`Election::campaign`] | the client leaves the queue, or releases the lock if just acquired |
 //! | [`Watch::next`], [`Leaders::next`] | none: the next call returns the item |
 //! | `release`, `resign`, [`Store::close`] | it completes in the background |
 //!

@@ -80,13 +80,13 @@ impl Store {
             .await
     }
 
-    /// Writes a key if it does not exist. Returns whether it wrote.
+    /// Writes a key if it does not exist. Returns whether the key was written.
     pub async fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, StoreError> {
         let put = Operation::put(key.as_ref(), value.as_ref());
         Ok(self.commit(&Transaction::new().when(Compare::absent(&key)).then(put)).await?.succeeded)
     }
 
-    /// Writes a key if its value is `expected`. Returns whether it wrote.
+    /// Writes a key if its value is `expected`. Returns whether the key was written.
     pub async fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -152,10 +152,10 @@ impl Store {
 
     /// Discards the history before a revision. That history can no longer be read or watched.
     pub async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
-        self.execute(Operation::Compact { revision }, done).await
+        self.execute(Operation::Compact { revision }, expect_done).await
     }
 
-    /// Creates a lease that expires after `ttl` without a refresh. The minimum is 100 ms.
+    /// Creates a lease that expires after `ttl` without a refresh. The minimum `ttl` is 100 ms.
     pub async fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         self.execute(Operation::Grant { lease: LeaseId::NONE, ttl: ttl.into() }, |_, outcome| match outcome {
             OperationReply::Granted { lease, .. } => Some(lease),
@@ -164,7 +164,7 @@ impl Store {
         .await
     }
 
-    /// Restarts the time to live of a lease. Returns false if the lease has ended.
+    /// Resets the time to live of a lease. Returns false if the lease has ended.
     pub async fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
         let leases = encode_list(&[lease]);
         self.execute(Operation::Refresh { leases: List::new(&leases) }, |_, outcome| match outcome {
@@ -176,7 +176,7 @@ impl Store {
 
     /// Ends a lease and deletes its keys. Returns false if the lease had already ended.
     pub async fn revoke(&self, lease: LeaseId) -> Result<bool, StoreError> {
-        Ok(if_lease_exists(self.execute(Operation::Revoke { lease }, done).await)?.is_some())
+        Ok(none_if_lease_not_found(self.execute(Operation::Revoke { lease }, expect_done).await)?.is_some())
     }
 
     /// The time to live, the remaining time and the keys of a lease, or `None` if it has ended.
@@ -185,11 +185,11 @@ impl Store {
             let OperationReply::Lease { ttl, left, keys, .. } = outcome else { return None };
             Some(LeaseInfo { ttl: ttl.into(), remaining: left.into(), keys: keys.items().map(Vec::from).collect() })
         });
-        if_lease_exists(info.await)
+        none_if_lease_not_found(info.await)
     }
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
-    /// keys stay for `ttl`. The minimum is 100 ms.
+    /// keys remain for `ttl`. The minimum `ttl` is 100 ms.
     pub async fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
         Ok(Lease::acquire(self, None, ttl.into(), self.timeout).await?.0)
     }
@@ -199,7 +199,7 @@ impl Store {
         self.semaphore(name, 1)
     }
 
-    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must give the same number.
+    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must use the same number.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
         Lock::new(self.clone(), Target::semaphore(name.as_ref().to_vec(), permits))
     }
@@ -219,8 +219,8 @@ impl Store {
         self.worker.run_recipe(make, on_report).map(drop)
     }
 
-    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait for
-    /// ever for their original cluster. So if this returns `true` and a read then fails, create a new store.
+    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait
+    /// forever for their original cluster. So if this returns `true` and a read then fails, create a new store.
     pub fn seems_replaced(&self) -> bool {
         self.worker.seems_replaced()
     }
@@ -254,14 +254,14 @@ impl Store {
     }
 }
 
-/// A range of keys. A long result takes several requests, which all read the same revision.
+/// A range of keys. A large result takes several requests, which all read the same revision.
 #[derive(Clone, Debug)]
 #[must_use = "`entries`, `keys`, `count` or `delete` sends the request"]
 pub struct Range {
     store: Store,
     first: Vec<u8>,
     end: Option<Vec<u8>>,
-    /// Zero stands for the current revision.
+    /// Zero means the current revision.
     at: Revision,
     limit: u32,
 }
@@ -272,7 +272,7 @@ impl Range {
         Self { at: revision, ..self }
     }
 
-    /// Reads or deletes at most this many keys, the first ones in order.
+    /// Reads or deletes only the first `limit` keys, in key order.
     pub fn limit(self, limit: u32) -> Self {
         Self { limit, ..self }
     }
@@ -340,11 +340,11 @@ fn deleted_count(_: Revision, outcome: OperationReply<'_>) -> Option<u64> {
     Some(found.count)
 }
 
-fn done(_: Revision, outcome: OperationReply<'_>) -> Option<()> {
+fn expect_done(_: Revision, outcome: OperationReply<'_>) -> Option<()> {
     (outcome == OperationReply::Done).then_some(())
 }
 
-fn if_lease_exists<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+fn none_if_lease_not_found<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
     match result {
         Err(StoreError::Refused(ExecutionError::LeaseNotFound(_))) => Ok(None),
         result => result.map(Some),

@@ -18,7 +18,7 @@ impl Lock {
     }
 
     /// Sets how long to wait for other holders. With zero, the lock is acquired only if it is free. The wait for the
-    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait for ever.
+    /// cluster's answer is still limited by the store's timeout, not by this limit. The default is to wait forever.
     pub fn within(self, limit: Duration) -> Self {
         Self(self.0.within(limit))
     }
@@ -58,7 +58,7 @@ impl LockGuard {
         self.fence.compare().into()
     }
 
-    /// Releases the lock, and waits until the next client can get it. Returns whether it was held until now.
+    /// Releases the lock, and waits until the next client can get it. Returns whether it was still held.
     pub fn release(self) -> bool {
         self.lease.release()
     }
@@ -78,7 +78,7 @@ impl Deref for LockGuard {
 pub struct Lease(pub(super) asynchronous::Lease);
 
 impl Lease {
-    /// The id with which keys are attached to the lease.
+    /// The lease's id, used to attach keys to it.
     pub fn id(&self) -> LeaseId {
         self.0.id()
     }
@@ -88,7 +88,7 @@ impl Lease {
         self.0.state()
     }
 
-    /// Whether [`Lease::state`] is not [`LeaseState::Lost`].
+    /// Returns `true` unless [`Lease::state`] is [`LeaseState::Lost`].
     pub fn is_held(&self) -> bool {
         self.0.is_held()
     }
@@ -98,7 +98,7 @@ impl Lease {
         block_on(self.0.wait_until_lost());
     }
 
-    /// Revokes the lease and waits until its keys are deleted. Returns whether it was held until now.
+    /// Revokes the lease and waits until its keys are deleted. Returns whether it was still held.
     pub fn release(self) -> bool {
         block_on(self.0.release())
     }
@@ -149,7 +149,7 @@ impl Leadership {
         block_on(self.0.lease.0.proclaim(value.as_ref(), self.token()))
     }
 
-    /// Lets the next candidate lead. Returns whether this client was the leader until now.
+    /// Lets the next candidate lead. Returns whether this client was still the leader.
     pub fn resign(self) -> bool {
         self.0.release()
     }

@@ -59,12 +59,12 @@ impl Store {
         block_on(self.0.put_with_lease(key, value, lease))
     }
 
-    /// Writes a key if it does not exist. Returns whether it wrote.
+    /// Writes a key if it does not exist. Returns whether the key was written.
     pub fn put_if_absent(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, StoreError> {
         block_on(self.0.put_if_absent(key, value))
     }
 
-    /// Writes a key if its value is `expected`. Returns whether it wrote.
+    /// Writes a key if its value is `expected`. Returns whether the key was written.
     pub fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -116,12 +116,12 @@ impl Store {
         block_on(self.0.compact(revision))
     }
 
-    /// Creates a lease that expires after `ttl` without a refresh. The minimum is 100 ms.
+    /// Creates a lease that expires after `ttl` without a refresh. The minimum `ttl` is 100 ms.
     pub fn grant(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         block_on(self.0.grant(ttl))
     }
 
-    /// Restarts the time to live of a lease. Returns false if the lease has ended.
+    /// Resets the time to live of a lease. Returns false if the lease has ended.
     pub fn refresh(&self, lease: LeaseId) -> Result<bool, StoreError> {
         block_on(self.0.refresh(lease))
     }
@@ -137,7 +137,7 @@ impl Store {
     }
 
     /// Creates a lease and keeps it alive until the returned value is dropped. If this process dies, the lease and its
-    /// keys stay for `ttl`. The minimum is 100 ms.
+    /// keys remain for `ttl`. The minimum `ttl` is 100 ms.
     pub fn keep_lease(&self, ttl: Duration) -> Result<Lease, StoreError> {
         block_on(self.0.keep_lease(ttl)).map(Lease)
     }
@@ -147,7 +147,7 @@ impl Store {
         Lock(self.0.lock(name))
     }
 
-    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must give the same number.
+    /// A lock with up to `permits` holders at a time, from 1 to 1000. All clients must use the same number.
     pub fn semaphore(&self, name: impl AsRef<[u8]>, permits: u32) -> Lock {
         Lock(self.0.semaphore(name, permits))
     }
@@ -167,8 +167,8 @@ impl Store {
         self.0.run_recipe(make, on_report)
     }
 
-    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait for
-    /// ever for their original cluster. So if this returns `true` and a read then fails, create a new store.
+    /// Whether a different cluster now answers at the addresses, as after a restore. Watches and locks would wait
+    /// forever for their original cluster. So if this returns `true` and a read then fails, create a new store.
     pub fn seems_replaced(&self) -> bool {
         self.0.seems_replaced()
     }
@@ -183,7 +183,7 @@ impl Store {
     }
 }
 
-/// A range of keys. A long result takes several requests, which all read the same revision.
+/// A range of keys. A large result takes several requests, which all read the same revision.
 #[derive(Clone, Debug)]
 #[must_use = "`entries`, `keys`, `count` or `delete` sends the request"]
 pub struct Range(asynchronous::Range);
@@ -194,7 +194,7 @@ impl Range {
         Self(self.0.at(revision))
     }
 
-    /// Reads or deletes at most this many keys, the first ones in order.
+    /// Reads or deletes only the first `limit` keys, in key order.
     pub fn limit(self, limit: u32) -> Self {
         Self(self.0.limit(limit))
     }

@@ -23,7 +23,7 @@ const FIND_TIMEOUT: Span = Span::secs(1);
 
 /// The prefix of every error about a port that answers but is not a member's client port.
 pub const WRONG_PORT: &str = "not a client port of Ios";
-/// The beginning of the error for an address at which a member of another cluster answers.
+/// The prefix of the error reported when a member of another cluster answers at an address.
 pub(super) const OTHER_CLUSTER: &str = "it belongs to another cluster";
 
 /// Asks a node for its status.
@@ -35,7 +35,7 @@ pub fn ask_status(address: impl Into<Address>, timeout: Span) -> io::Result<Stat
     }
 }
 
-/// Asks a node for its status and the facts about its machine.
+/// Asks a node for its status and for information about its machine.
 pub fn ask_report(address: impl Into<Address>, timeout: Span) -> io::Result<Report> {
     match ask(address, &ClientRequest::new(0, Admin::Report), timeout)? {
         ClientResponse::Report { report, .. } => Ok(*report),
@@ -66,8 +66,8 @@ pub fn find_cluster(addresses: &[String], timeout: Span) -> io::Result<ClusterId
     let deadline = clock.now() + timeout;
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), Vec::new());
     for address in addresses {
-        let left = deadline.since(clock.now()).min(FIND_TIMEOUT);
-        match ask(address.as_str(), &ClientRequest::new(0, Body::Members), left) {
+        let time_left = deadline.since(clock.now()).min(FIND_TIMEOUT);
+        match ask(address.as_str(), &ClientRequest::new(0, Body::Members), time_left) {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => {
                 choice.record_response(address, node, cluster, &members)
             }
@@ -97,9 +97,9 @@ impl DirectConnection {
     pub fn to_member(cluster: ClusterId, address: &Address, timeout: Span) -> io::Result<Self> {
         let mut connection = Self::open(address, timeout)?;
         match connection.ask(&ClientRequest::new(0, Body::Members))? {
-            ClientResponse::Members { cluster: Some(its), .. } if its.id == cluster => Ok(connection),
-            ClientResponse::Members { cluster: Some(its), .. } => {
-                Err(io::Error::other(format!("{OTHER_CLUSTER}, {}", its.id)))
+            ClientResponse::Members { cluster: Some(actual), .. } if actual.id == cluster => Ok(connection),
+            ClientResponse::Members { cluster: Some(actual), .. } => {
+                Err(io::Error::other(format!("{OTHER_CLUSTER}, {}", actual.id)))
             }
             _ => Err(io::Error::other("it belongs to no cluster yet")),
         }
@@ -127,7 +127,7 @@ impl DirectConnection {
     pub fn ask(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
         let mut encoder = Encoder::default();
         let request = request.clone().by(Caller::ANONYMOUS.with_program(super::program_name()));
-        let request = encoder.encode(&request).map_err(|error| AskError::NotDelivered(refused(error)))?;
+        let request = encoder.encode(&request).map_err(|error| AskError::NotDelivered(frame_io_error(error)))?;
         let answer = self.socket.write_all(&request.concat());
         let answer = answer.and_then(|()| read_response(&mut self.socket, &mut self.clock, self.deadline));
         answer.map_err(AskError::NoAnswer)
@@ -144,12 +144,15 @@ pub fn connect(address: impl Into<Address>, timeout: Span) -> io::Result<TcpStre
 fn connect_until(address: &Address, clock: &mut Clock, deadline: Time) -> io::Result<TcpStream> {
     let addresses = address.find(until(clock.now(), deadline))?;
     let mut result = Err(io::ErrorKind::NotFound.into());
-    for (left, at) in (1..=addresses.len() as u32).rev().zip(&addresses) {
+    for (addresses_left, candidate) in (1..=addresses.len() as u32).rev().zip(&addresses) {
         // Every address gets an equal share of the time. The system would reject a timeout of zero with a misleading
         // error.
-        let share = until(clock.now(), deadline) / left;
-        result =
-            if share.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { TcpStream::connect_timeout(at, share) };
+        let share = until(clock.now(), deadline) / addresses_left;
+        result = if share.is_zero() {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            TcpStream::connect_timeout(candidate, share)
+        };
         if result.is_ok() {
             break;
         }
@@ -177,11 +180,11 @@ fn read_response(socket: &mut TcpStream, clock: &mut Clock, deadline: Time) -> i
     let (mut reader, mut payloads) = (FrameReader::<ClientResponse>::default(), SmallPayloads::default());
     let mut scratch = [0; 1 << 16];
     loop {
-        let left = until(clock.now(), deadline);
-        if left.is_zero() {
+        let time_left = until(clock.now(), deadline);
+        if time_left.is_zero() {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        socket.set_read_timeout(Some(left))?;
+        socket.set_read_timeout(Some(time_left))?;
         let read = match socket.read(&mut scratch) {
             Ok(0) => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other end")),
             Ok(read) => read,
@@ -196,19 +199,19 @@ fn read_response(socket: &mut TcpStream, clock: &mut Clock, deadline: Time) -> i
     }
 }
 
-fn refused(error: FrameError) -> io::Error {
+fn frame_io_error(error: FrameError) -> io::Error {
     io::Error::other(error.to_string())
 }
 
 /// The error for an answer that cannot be decoded. If the port speaks another protocol, the error says so.
 pub(super) fn decode_error(error: FrameError) -> io::Error {
-    let found = match error {
+    let reason = match error {
         FrameError::WrongKind { actual: Kind::Peer, .. } => "it is the `peer` port of a member",
         FrameError::Magic(b'H') => "it speaks only HTTP, as a `metrics` address or a server of `etcd` does",
         // The first byte of a TLS alert record.
         FrameError::Magic(0x15) => "it speaks TLS, as an `etcd` address may",
         FrameError::Magic(_) => "it speaks another protocol",
-        _ => return refused(error),
+        _ => return frame_io_error(error),
     };
-    io::Error::other(format!("{WRONG_PORT}: {found}"))
+    io::Error::other(format!("{WRONG_PORT}: {reason}"))
 }

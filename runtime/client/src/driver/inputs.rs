@@ -25,7 +25,7 @@ impl Inputs {
         inputs.push(input);
     }
 
-    /// Swaps the inputs of one lane with `empty`, and returns that lane.
+    /// Swaps the inputs of the next waiting lane into `empty`, and returns that lane's index.
     pub fn take(&mut self, empty: &mut Vec<ClientInput>) -> Option<usize> {
         assert!(empty.is_empty(), "the previous inputs have been delivered");
         let lane = self.waiting.pop_front()?;

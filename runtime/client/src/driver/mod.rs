@@ -4,9 +4,9 @@
 //! A [`Driver`] has several sessions (*lanes*), each with up to 64 writes in flight. They share a few connections.
 //!
 //! ```text
-//! submit -> lane 0, 1, ..., n   one client state machine of the core each, which chooses where to send its requests
+//! submit -> lane 0, 1, ..., n   each is a client state machine from `core/` and chooses where its requests go
 //!             |  |         |    `Routes` assigns each response to its lane, by tag or session
-//!   connection a  connection b   one TCP connection each; lane i uses those of group i mod `connections`
+//!   connection a  connection b   TCP connections; lane i uses those in group (i mod `connections`)
 //! ```
 //! Each lane works as if it had its own connections. Three rules ensure that:
 //! - *A lane is attached to a connection at most once.* After a lane has left a connection, it gets no more messages
@@ -66,7 +66,7 @@ use std::{
 const TIMER: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
 /// Maximum number of readiness events taken from one poll.
-const EVENTS: usize = 256;
+const POLL_EVENTS_MAX: usize = 256;
 /// TCP keepalive probes begin after this long without traffic, so that a dead member is noticed before the next
 /// request.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(15);
@@ -210,7 +210,7 @@ impl Driver {
         Ok(Self {
             clock,
             poll,
-            events: Events::with_capacity(EVENTS),
+            events: Events::with_capacity(POLL_EVENTS_MAX),
             timer,
             wake_at: lanes.iter().filter_map(|lane| lane.client.deadline()).min().unwrap_or(Time::NEVER),
             lanes,
@@ -301,7 +301,7 @@ impl Driver {
         watch
     }
 
-    /// Returns `bytes` of credit to a watch. Without new credit, a watch pauses after [`ClientOptions::watch_credit`]
+    /// Adds `bytes` to the credit of a watch. Without new credit, a watch pauses after [`ClientOptions::watch_credit`]
     /// bytes.
     pub fn consumed(&mut self, watch: WatchId, bytes: usize) {
         self.inputs.push(self.lane_of(watch), ClientInput::Consumed { watch, bytes });
@@ -324,21 +324,21 @@ impl Driver {
     /// Sends the submitted requests, waits for an event until `limit` at the latest, and handles it. The call can
     /// return before `limit` although no operation has finished.
     pub fn turn(&mut self, limit: Option<Time>) -> io::Result<()> {
-        let results = |driver: &Self| driver.completions.len() + driver.watch_events.len();
-        let before = results(self);
+        let result_count = |driver: &Self| driver.completions.len() + driver.watch_events.len();
+        let before = result_count(self);
         self.step();
         self.flush();
         self.step();
-        self.wait(limit, results(self) > before)?;
-        self.note_readiness();
+        self.wait(limit, result_count(self) > before)?;
+        self.record_readiness();
         self.attach_resolved();
         for batch in std::mem::take(&mut self.ready).chunks(BATCH_MAX) {
             self.io_batch.receive(batch.iter().map(|number| self.connections.get(*number)?.source()));
-            for (at, number) in batch.iter().enumerate() {
-                self.advance(*number, at);
+            for (slot, number) in batch.iter().enumerate() {
+                self.poll_connection(*number, slot);
             }
         }
-        self.wake();
+        self.wake_due_lanes();
         self.step();
         Ok(())
     }
@@ -375,8 +375,8 @@ impl Driver {
     fn pick_lane(&mut self) -> usize {
         let count = self.lanes.len();
         let mut lanes = (self.next_lane..count).chain(0..self.next_lane);
-        let idle = lanes.find(|lane| self.lanes[*lane].outstanding < self.in_flight_max);
-        let lane = idle.unwrap_or(self.next_lane);
+        let with_room = lanes.find(|lane| self.lanes[*lane].outstanding < self.in_flight_max);
+        let lane = with_room.unwrap_or(self.next_lane);
         self.next_lane = if lane + 1 < count { lane + 1 } else { 0 };
         lane
     }
@@ -396,7 +396,7 @@ impl Driver {
         Ok(())
     }
 
-    fn note_readiness(&mut self) {
+    fn record_readiness(&mut self) {
         for event in &self.events {
             if event.token() == TIMER {
                 self.timer.fired();
@@ -413,7 +413,7 @@ impl Driver {
 
     /// Wakes the lanes whose deadline has passed. Checking all lanes in every iteration would cost too much. So a step
     /// only moves `wake_at` earlier, and this function recomputes it.
-    fn wake(&mut self) {
+    fn wake_due_lanes(&mut self) {
         let now = self.clock.now();
         if now < self.wake_at {
             return;
@@ -431,8 +431,8 @@ impl Driver {
     /// Passes the collected inputs to the lanes and performs their outputs, until there are no more inputs.
     fn step(&mut self) {
         let (mut inputs, mut out) = (std::mem::take(&mut self.lane_inputs), std::mem::take(&mut self.out));
-        while let Some(number) = self.inputs.take(&mut inputs) {
-            let client = &mut self.lanes[number].client;
+        while let Some(lane) = self.inputs.take(&mut inputs) {
+            let client = &mut self.lanes[lane].client;
             if let Some(cluster) = self.cluster {
                 client.join(cluster);
             }
@@ -444,7 +444,7 @@ impl Driver {
             self.cluster = client.cluster();
             self.wake_at = client.deadline().map_or(self.wake_at, |at| at.min(self.wake_at));
             for output in out.drain(..) {
-                self.perform(now, number, output);
+                self.perform(now, lane, output);
             }
         }
         (self.lane_inputs, self.out) = (inputs, out);
@@ -466,7 +466,7 @@ impl Driver {
                 }
                 list_once(&mut self.unsent, &mut connection.unsent, number);
             }
-            ClientOutput::Learned { endpoint, address } => self.lanes[lane].learned(endpoint, address),
+            ClientOutput::Learned { endpoint, address } => self.lanes[lane].learn_address(endpoint, address),
             ClientOutput::Complete { operation, outcome } => {
                 let tries = if self.retried.is_empty() { None } else { self.retried.remove(&operation) };
                 self.lanes[lane].outstanding -= 1;
@@ -494,7 +494,7 @@ impl Driver {
 
     /// Attaches a lane to an existing connection that it has never left, or opens a new one.
     fn attach(&mut self, lane: usize, endpoint: EndpointId) {
-        if self.join(lane, endpoint) {
+        if self.try_join(lane, endpoint) {
             return;
         }
         match Address::from(self.lanes[lane].addresses[endpoint.0].as_str()) {
@@ -516,7 +516,7 @@ impl Driver {
                 match &found {
                     // The member's address has changed during the lookup.
                     _ if self.lanes[lane].addresses[endpoint.0] != name => self.attach(lane, endpoint),
-                    Ok(_) if self.join(lane, endpoint) => {}
+                    Ok(_) if self.try_join(lane, endpoint) => {}
                     Ok(addresses) => self.open_connection(lane, endpoint, addresses.clone()),
                     Err(error) => self.fail_to_attach(lane, endpoint, error),
                 }
@@ -524,7 +524,7 @@ impl Driver {
         }
     }
 
-    fn join(&mut self, lane: usize, endpoint: EndpointId) -> bool {
+    fn try_join(&mut self, lane: usize, endpoint: EndpointId) -> bool {
         let (group, address) = (lane % self.connections_max, &self.lanes[lane].addresses[endpoint.0]);
         let fits = |(_, connection): &(u64, &mut SharedConnection)| connection.accepts_lane(lane, group, address);
         let Some((number, connection)) = self.connections.iter_mut().find(fits) else { return false };
@@ -548,8 +548,8 @@ impl Driver {
         self.connections.insert(SharedConnection::new(stream, address, others, group, (lane, endpoint)));
     }
 
-    /// Starts to connect to the first address that the system accepts.
-    fn connect(&self, number: u64, to: &mut vec::IntoIter<SocketAddr>) -> io::Result<Stream<ClientResponse>> {
+    /// Starts a non-blocking connect to the first address for which that does not fail at once.
+    fn connect(&self, number: u64, candidates: &mut vec::IntoIter<SocketAddr>) -> io::Result<Stream<ClientResponse>> {
         let begin = |address| {
             let mut stream = Stream::new(TcpStream::connect(address)?);
             let interest = Interest::READABLE | Interest::WRITABLE;
@@ -557,10 +557,10 @@ impl Driver {
             Ok(stream)
         };
         let mut error = io::ErrorKind::NotFound.into();
-        for address in to {
+        for address in candidates {
             match begin(address) {
                 Ok(stream) => return Ok(stream),
-                Err(refused) => error = refused,
+                Err(failure) => error = failure,
             }
         }
         Err(error)
@@ -583,9 +583,9 @@ impl Driver {
         }
     }
 
-    /// Finishes connecting if necessary, and reads from one connection. `at` is the connection's position in the last
+    /// Finishes connecting if necessary, and reads from one connection. `slot` is the connection's position in the last
     /// io_uring batch.
-    fn advance(&mut self, number: u64, at: usize) {
+    fn poll_connection(&mut self, number: u64, slot: usize) {
         let Some(connection) = self.connections.get_mut(number) else { return };
         connection.ready = false;
         if !connection.established {
@@ -607,7 +607,7 @@ impl Driver {
         }
         let SharedConnection { stream, lanes, ready, reported, .. } = connection;
         let (inputs, routes, was_readable) = (&mut self.inputs, &self.routes, stream.is_readable());
-        let read = stream.read(self.io_batch.received(at), &mut self.read_buffer, |mut response| {
+        let read = stream.read(self.io_batch.received(slot), &mut self.read_buffer, |mut response| {
             if response.is_announcement() {
                 for (&lane, &endpoint) in &*lanes {
                     inputs.push(lane, ClientInput::Received { endpoint, response: response.clone() });
@@ -631,7 +631,7 @@ impl Driver {
                 self.ready.push(number);
             }
             Ok(()) => {}
-            Err(lost) => self.on_disconnect(number, &lost),
+            Err(cause) => self.on_disconnect(number, &cause),
         }
     }
 
@@ -652,11 +652,11 @@ impl Driver {
         let mut unsent = std::mem::take(&mut self.unsent);
         for batch in unsent.chunks(BATCH_MAX) {
             self.io_batch.send(batch.iter().map(|number| self.connections.get(*number)?.stream.pipe().piece()));
-            for (at, number) in batch.iter().enumerate() {
+            for (slot, number) in batch.iter().enumerate() {
                 let Some(connection) = self.connections.get_mut(*number) else { continue };
                 connection.unsent = false;
-                if let Err(lost) = connection.stream.flush(self.io_batch.sent(at)) {
-                    self.on_disconnect(*number, &lost);
+                if let Err(cause) = connection.stream.flush(self.io_batch.sent(slot)) {
+                    self.on_disconnect(*number, &cause);
                 }
             }
         }
@@ -680,7 +680,7 @@ impl Driver {
 }
 
 impl Lane {
-    fn learned(&mut self, endpoint: EndpointId, address: String) {
+    fn learn_address(&mut self, endpoint: EndpointId, address: String) {
         tracing::debug!(%endpoint, address, "learned the address of a member");
         if endpoint.0 == self.addresses.len() {
             self.addresses.push(address);
@@ -706,9 +706,9 @@ mod tests {
     fn every_address_of_a_name_is_tried() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
-        let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut driver = Driver::new(&["members:7200".to_owned()], DriverOptions::default()).unwrap();
-        driver.open_connection(0, EndpointId(0), vec![nobody, listener.local_addr().unwrap()]);
+        driver.open_connection(0, EndpointId(0), vec![closed_port, listener.local_addr().unwrap()]);
         let deadline = driver.now() + Span::secs(20);
         while listener.accept().is_err() {
             let now = driver.now();

@@ -1,4 +1,4 @@
-//! Assigns responses to lanes that share a connection. Lanes number their requests independently of each other.
+//! Routes responses to the lanes that share a connection. Lanes number their requests independently of each other.
 //!
 //! A request with tag `t` is sent with tag `t * lanes + lane`, and the response gets its original tag back. A response
 //! to a write goes to the lane that last wrote in its session. An invalid response from a node may reach any lane or
@@ -23,7 +23,7 @@ impl Routes {
         Self { lanes: lanes as u64, by_session: BTreeMap::new(), by_lane: vec![None; lanes] }
     }
 
-    /// Marks a request as sent by `lane`.
+    /// Prepares a request so that its response is routed back to `lane`.
     pub fn mark(&mut self, lane: usize, request: &mut ClientRequest) {
         let tag = match &mut request.body {
             Body::Write { session, .. } if self.by_lane[lane] != Some(*session) => {
@@ -98,17 +98,17 @@ mod tests {
     #[test]
     fn every_lane_gets_its_own_tags_back() {
         let mut routes = Routes::new(3);
-        let mut seen = Vec::new();
+        let mut wire_tags = Vec::new();
         for lane in 0..3 {
-            for own in [0, 1, 77] {
-                let mut request = ClientRequest::new(own, Body::Register);
+            for lane_tag in [0, 1, 77] {
+                let mut request = ClientRequest::new(lane_tag, Body::Register);
                 routes.mark(lane, &mut request);
                 let ClientRequest { tag, body: Body::Register, .. } = request else { unreachable!() };
-                assert!(!seen.contains(&tag), "{tag} is used twice");
-                seen.push(tag);
+                assert!(!wire_tags.contains(&tag), "{tag} is used twice");
+                wire_tags.push(tag);
                 let mut response = ClientResponse::Done { tag };
                 assert_eq!(routes.claim(&mut response), Some(lane));
-                assert_eq!(response, ClientResponse::Done { tag: own });
+                assert_eq!(response, ClientResponse::Done { tag: lane_tag });
             }
         }
     }
@@ -119,7 +119,7 @@ mod tests {
         routes.mark(1, &mut write(5));
         assert_eq!(routes.claim(&mut written(5)), Some(1));
         assert_eq!(routes.claim(&mut written(6)), None);
-        // The lane has replaced that session by another.
+        // The lane switches to a new session.
         routes.mark(1, &mut write(6));
         assert_eq!((routes.claim(&mut written(5)), routes.claim(&mut written(6))), (None, Some(1)));
         // If a faulty node gives two lanes the same session, the lane that wrote last gets the response.

@@ -13,23 +13,24 @@ use std::{
 pub(super) struct SharedConnection {
     pub(super) stream: Stream<ClientResponse>,
     pub(super) address: String,
-    /// The addresses that the host name resolved to and that were not tried yet.
+    /// The resolved addresses of the host that have not been tried yet.
     pub(super) others: vec::IntoIter<SocketAddr>,
     group: usize,
     pub(super) established: bool,
-    /// Whether the connection is listed in `Driver::ready`. The next field says the same for `Driver::unsent`.
+    /// Whether the connection is listed in `Driver::ready`.
     pub(super) ready: bool,
+    /// Whether the connection is listed in `Driver::unsent`.
     pub(super) unsent: bool,
     /// When the lanes were last notified that data is arriving.
     pub(super) reported: Time,
     /// The attached lanes, each with its endpoint for this connection.
     pub(super) lanes: BTreeMap<usize, EndpointId>,
-    /// Lanes that have left and must not be attached again.
+    /// Lanes that have detached from this connection and must not be attached again.
     pub(super) left: BTreeSet<usize>,
 }
 
 impl SharedConnection {
-    /// A connection being established to `address`, with the lane that needs it.
+    /// Creates a connection that is still connecting to `address`, with `lane` attached.
     pub(super) fn new(
         stream: Stream<ClientResponse>,
         address: String,

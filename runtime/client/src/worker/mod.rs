@@ -1,8 +1,8 @@
 //! The background thread of a store, and the queue through which callers reach it.
 //!
 //! The thread owns the [`Driver`], and with it the session and every request that was sent. A future only waits for a
-//! result. So dropping a future cannot disturb the session's sequence numbers, and leases are refreshed however busy
-//! the callers are.
+//! result. So dropping a future cannot disturb the session's sequence numbers, and leases are refreshed no matter how
+//! busy the callers are.
 
 mod recipes;
 mod thread;
@@ -36,7 +36,7 @@ use std::{
 /// How long the thread of a dropped store may take to release its locks and to end its session.
 const DROP_TIMEOUT: Span = Span::secs(5);
 
-/// The callers' side of the thread. Dropping it closes the client in the background.
+/// The callers' handle to the background thread. Dropping it closes the client in the background.
 pub struct Worker {
     shared: Arc<Shared>,
     /// This monitor closes when the thread ends.
@@ -56,7 +56,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Queue {
-    /// Calls that wait for room in the driver, ordered by the time at which they must leave the queue. A dropped future
+    /// Calls waiting for driver capacity, ordered by the time at which they must leave the queue. A dropped future
     /// removes its call, so the queue holds at most one call for each live future.
     calls: BTreeMap<(Time, TaskId), Call>,
     /// The thread takes all pending commands in each iteration.
@@ -128,7 +128,7 @@ impl Worker {
         self.send(Command::Unwatch { id });
     }
 
-    /// Runs a recipe. `make` gets a random seed. `on_report` is dropped when the recipe has finished.
+    /// Runs a recipe. `make` builds it from a random seed. `on_report` is dropped when the recipe has finished.
     pub fn run_recipe<R: Recipe + Send + 'static>(
         &self,
         make: impl FnOnce(u64) -> R,
@@ -236,14 +236,14 @@ mod tests {
         task::Context,
     };
 
-    /// A worker whose driver has room for one call, and the listener of a member that never answers.
+    /// Returns a worker whose only call slot is taken, and the listener of a member that never answers.
     fn full_worker() -> (Worker, TcpListener) {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let options = ClientOptions { operations_max: 4, ..ClientOptions::default() };
         let worker = Worker::start(&[silent.local_addr().unwrap().to_string()], options).unwrap();
         // The first call stays in the driver after its future is dropped.
         let mut first = Box::pin(write(&worker, Span::secs(600)));
-        start(first.as_mut());
+        poll_once(first.as_mut());
         while !worker.shared.queue().calls.is_empty() {
             std::thread::yield_now();
         }
@@ -255,7 +255,7 @@ mod tests {
         worker.call(ExecutionMode::Write, Bytes::from_static(b"w"), timeout)
     }
 
-    fn start(future: Pin<&mut impl Future>) {
+    fn poll_once(future: Pin<&mut impl Future>) {
         assert!(future.poll(&mut Context::from_waker(std::task::Waker::noop())).is_pending());
     }
 
@@ -263,7 +263,7 @@ mod tests {
     fn dropped_futures_leave_the_queue() {
         let (worker, _silent) = full_worker();
         let mut waiting: Vec<_> = (0..1000).map(|_| Box::pin(write(&worker, Span::secs(600)))).collect();
-        waiting.iter_mut().for_each(|future| start(future.as_mut()));
+        waiting.iter_mut().for_each(|future| poll_once(future.as_mut()));
         assert_eq!(worker.shared.queue().calls.len(), 1000);
         drop(waiting);
         assert!(worker.shared.queue().calls.is_empty());
@@ -280,7 +280,7 @@ mod tests {
     fn closing_ends_queued_calls_and_refuses_new_ones() {
         let (worker, _silent) = full_worker();
         let mut queued = pin!(write(&worker, Span::secs(600)));
-        start(queued.as_mut());
+        poll_once(queued.as_mut());
         block_on(worker.close(Span::millis(20)));
         for result in [block_on(queued), block_on(write(&worker, Span::secs(600)))] {
             assert!(matches!(result, Err(StoreError::NotDone(WhyNotDone::Closed))), "{result:?}");

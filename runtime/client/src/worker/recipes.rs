@@ -68,15 +68,15 @@ impl Recipes {
     /// Passes a watch event to the recipe that owns the watch, if any.
     pub fn watch_event(&mut self, driver: &mut Driver, event: WatchEvent) {
         let (WatchEvent::Events { watch, .. } | WatchEvent::Ended { watch, .. }) = event;
-        let Some((id, own)) = self.watches.get(&watch).copied() else { return };
+        let Some((id, recipe_watch)) = self.watches.get(&watch).copied() else { return };
         match event {
             WatchEvent::Events { payload, .. } => {
                 driver.consumed(watch, payload.len());
-                self.input(id, RecipeInput::Events { watch: own, payload });
+                self.input(id, RecipeInput::Events { watch: recipe_watch, payload });
             }
             WatchEvent::Ended { .. } => {
                 self.watches.remove(&watch);
-                self.input(id, RecipeInput::WatchEnded { watch: own });
+                self.input(id, RecipeInput::WatchEnded { watch: recipe_watch });
             }
         }
     }
@@ -104,9 +104,9 @@ impl Recipes {
                     self.requests.insert(driver.submit(execution_mode, payload, deadline), (id, request));
                 }
                 RecipeOutput::Watch { watch, payload, from } => {
-                    let own = driver.watch(payload, from);
-                    running.watch = Some(own);
-                    self.watches.insert(own, (id, watch));
+                    let driver_watch = driver.watch(payload, from);
+                    running.watch = Some(driver_watch);
+                    self.watches.insert(driver_watch, (id, watch));
                 }
                 RecipeOutput::EndWatch { .. } => {
                     if let Some(watch) = running.watch.take() {
@@ -122,9 +122,9 @@ impl Recipes {
             }
         }
         let deadline = running.recipe.deadline().filter(|_| !is_finished);
-        let listed = std::mem::replace(&mut running.deadline, deadline);
+        let old_deadline = std::mem::replace(&mut running.deadline, deadline);
         self.deadlines.extend(deadline.map(|at| (at, id)));
-        if let Some(at) = listed.filter(|_| listed != deadline) {
+        if let Some(at) = old_deadline.filter(|_| old_deadline != deadline) {
             self.deadlines.remove(&(at, id));
         }
         if is_finished {
@@ -132,7 +132,7 @@ impl Recipes {
         }
     }
 
-    /// Ends all recipes without sending any request, because the thread stops. Their leases expire automatically.
+    /// Ends all recipes without sending any request, because the thread is stopping. Their leases expire automatically.
     pub fn abandon(&mut self, why: &str) {
         for running in self.running.values_mut().filter(|running| !running.has_ended) {
             (running.on_report)(Report::Ended(End::Failed(why.to_owned())));

@@ -41,7 +41,7 @@ impl EventLoop {
 
     fn run_until_closed(&mut self) -> io::Result<()> {
         loop {
-            let (close_by, queued_until) = self.take_queue();
+            let (close_by, queue_deadline) = self.take_queue();
             if close_by.is_some() {
                 self.recipes.release_all();
             }
@@ -52,7 +52,7 @@ impl EventLoop {
                 self.deliver();
                 return Ok(());
             }
-            self.driver.turn([close_by, queued_until, self.recipes.deadline()].into_iter().flatten().min())?;
+            self.driver.turn([close_by, queue_deadline, self.recipes.deadline()].into_iter().flatten().min())?;
             self.shared.seems_replaced.store(self.driver.seems_replaced(), Ordering::Relaxed);
             self.deliver();
         }
@@ -64,7 +64,7 @@ impl EventLoop {
         let now = self.driver.now();
         let mut queue = self.shared.queue();
         queue.is_notified = false;
-        // A call whose deadline has passed needs no room: the driver ends it at once, as not done.
+        // A call whose deadline has passed needs no capacity: the driver ends it at once, as not done.
         while let Some(first) = queue.calls.first_entry()
             && (self.calls.len() < self.calls_max || first.key().0 <= now)
         {
@@ -131,8 +131,8 @@ impl EventLoop {
     }
 }
 
-/// Wakes every waiting caller, even after a panic. This ends the queued calls; all other waits end when the publishers
-/// in the fields are dropped.
+/// Wakes every waiting caller, even after a panic. Queued calls are failed here; all other waits end when the loop's
+/// publishers are dropped.
 impl Drop for EventLoop {
     fn drop(&mut self) {
         let mut queue = self.shared.queue();

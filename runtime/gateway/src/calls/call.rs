@@ -44,7 +44,7 @@ impl Call {
         self.shared.borrow().version
     }
 
-    /// The header of a reply. `revision` is the current one.
+    /// The header of a reply. `revision` is the current revision.
     pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         self.member(|member| {
             Some(ResponseHeader {
@@ -156,7 +156,7 @@ impl Call {
         if self.inbox.borrow().memory.bytes > limit { Err(Error::reply_too_long(limit)) } else { Ok(()) }
     }
 
-    /// Counts `bytes`, which this call keeps for a later message, as memory of the call until [`Call::release`].
+    /// Charges `bytes`, buffered for a later message, to this call's memory until [`Call::release`].
     pub fn hold(&self, bytes: usize) {
         self.inbox.borrow_mut().memory.add(bytes);
     }

@@ -59,7 +59,7 @@ pub(super) enum Completion {
     Readiness(bool),
 }
 
-/// Bytes buffered by one call. They count in the total of all calls until the call is dropped.
+/// Bytes buffered by one call. They count toward the total of all calls until the call is dropped.
 #[derive(Default)]
 pub(super) struct Memory {
     pub bytes: usize,

@@ -113,9 +113,9 @@ impl Calls {
         self.shared.borrow().member.as_ref().is_some_and(|member| member.status.leader.is_some())
     }
 
-    /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] it ends
-    /// the streams that require a leader. Other calls continue: they might have written something, and the error
-    /// `no leader` would tell the client that nothing was written.
+    /// Updates the time and the member's status, and fires the timers that are due. After [`NO_LEADER_TIMEOUT`] without
+    /// a leader, it ends the streams that require one. Other calls continue: they might have written something, and the
+    /// error `no leader` would tell the client that nothing was written.
     pub fn update(&mut self, now: Time, member: MemberStatus) {
         let has_leader = member.status.leader.is_some();
         let mut shared = self.shared.borrow_mut();
@@ -200,7 +200,7 @@ impl Calls {
         }
     }
 
-    /// Cancels a call for its client.
+    /// Cancels a call on behalf of its client.
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.remove(&call) else { return };
         self.needing_leader -= usize::from(task.needs_leader);
@@ -246,12 +246,13 @@ impl Calls {
         let RequestKey::Tag(tag) = response.key() else { return };
         let request = RequestId(tag);
         let Some(Owner::Call(call)) = self.shared.borrow().owners.get(&request).copied() else { return };
-        let ends_watch = || self.tasks.get(&call).is_some_and(|task| task.inbox.borrow_mut().watches.remove(&request));
+        let remove_watch =
+            || self.tasks.get(&call).is_some_and(|task| task.inbox.borrow_mut().watches.remove(&request));
         match response {
             ClientResponse::Events { next, payload, .. } => {
                 self.deliver(call, CallEvent::WatchEvents { watch: request, next, payload });
             }
-            ClientResponse::Refused { refusal, .. } if ends_watch() => {
+            ClientResponse::Refused { refusal, .. } if remove_watch() => {
                 self.shared.borrow_mut().owners.remove(&request);
                 self.deliver(call, CallEvent::WatchRefused { watch: request, refusal });
             }

@@ -28,7 +28,7 @@ fn empty_request() -> Bytes {
 }
 
 impl Call {
-    /// Executes a request of the store. Returns the current revision and the store's reply.
+    /// Executes a store request. Returns the current revision and the store's reply.
     pub async fn execute(&self, execution_mode: ExecutionMode, payload: Bytes) -> Result<(Revision, Bytes), Error> {
         error::result_of(self.submit(execution_mode, payload, false).await?)
     }
@@ -75,7 +75,7 @@ impl Call {
         Ok(self.execute_or_read_locally(execution_mode, empty_request()).await?.0)
     }
 
-    /// Executes a request of the store. An error means that it was not sent.
+    /// Executes a store request. An error means that it was not sent.
     pub async fn submit(
         &self,
         execution_mode: ExecutionMode,

@@ -19,12 +19,12 @@ const GRPC: &str = "application/grpc";
 /// Messages up to this size are sent together with their prefix.
 const COALESCE_MAX: usize = 4 << 10;
 /// Setting up the decompression of a message takes about as long as producing this many bytes.
-const GZIP_SETUP: usize = 16 << 10;
+const GZIP_SETUP_COST: usize = 16 << 10;
 
-/// Whether a request is a call of gRPC. Other HTTP clients would mistake the status 200 of a failed gRPC call for
+/// Whether a request is a gRPC call. Other HTTP clients would mistake the status 200 of a failed gRPC call for
 /// success.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
-    let suffix = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(GRPC.as_bytes()));
+    let suffix = request.headers().get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(GRPC.as_bytes()));
     request.method() == Method::POST && matches!(suffix, Some([] | [b'+' | b';', ..]))
 }
 
@@ -86,7 +86,7 @@ impl Stream {
                 Poll::Ready(Some(Ok(data))) => {
                     // An error means that the stream has ended, which the next poll reports.
                     let _ = body.flow_control().release_capacity(data.len());
-                    if let Err(error) = self.take(stream, data, events) {
+                    if let Err(error) = self.extract_messages(stream, data, events) {
                         self.cancel(stream, error, events);
                     }
                 }
@@ -120,11 +120,11 @@ impl Stream {
         let length = message_length(&self.buffer).ok().flatten().expect("the message is complete");
         let (compressed, mut plain) = (self.buffer.split_to(length), Vec::new());
         let result = grpc::gunzip(&compressed[PREFIX..], MESSAGE_MAX, &mut plain);
-        let work = GZIP_SETUP + length + plain.len();
+        let work = GZIP_SETUP_COST + length + plain.len();
         let result = result.and_then(|()| {
             self.has_message = true;
             events.push(Event::Message { stream, message: plain.into() });
-            self.take_buffered(stream, events)
+            self.extract_buffered_messages(stream, events)
         });
         match result {
             Err(error) => self.cancel(stream, error, events),
@@ -144,19 +144,19 @@ impl Stream {
     }
 
     /// Extracts the messages from received data, and stops before the first compressed message.
-    fn take(&mut self, stream: u32, mut data: Bytes, events: &mut Vec<Event>) -> Result<(), Error> {
+    fn extract_messages(&mut self, stream: u32, mut data: Bytes, events: &mut Vec<Event>) -> Result<(), Error> {
         // Received data usually consists of whole messages, which need not be copied.
         while self.buffer.is_empty()
-            && let Some(length) = self.plain_length(&data)?
+            && let Some(length) = self.uncompressed_message_length(&data)?
         {
             self.deliver(stream, data.split_to(length), events);
         }
         self.buffer.extend_from_slice(&data);
-        self.take_buffered(stream, events)
+        self.extract_buffered_messages(stream, events)
     }
 
-    fn take_buffered(&mut self, stream: u32, events: &mut Vec<Event>) -> Result<(), Error> {
-        while let Some(length) = self.plain_length(&self.buffer)? {
+    fn extract_buffered_messages(&mut self, stream: u32, events: &mut Vec<Event>) -> Result<(), Error> {
+        while let Some(length) = self.uncompressed_message_length(&self.buffer)? {
             let message = self.buffer.split_to(length).freeze();
             self.deliver(stream, message, events);
         }
@@ -168,7 +168,7 @@ impl Stream {
     }
 
     /// The length of the first message with its prefix, if it is complete and not compressed.
-    fn plain_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
+    fn uncompressed_message_length(&self, data: &[u8]) -> Result<Option<usize>, Error> {
         if grpc::is_compressed(data) && !self.has_gzip {
             return Err(error::COMPRESSED);
         }
@@ -215,7 +215,7 @@ impl Stream {
         while let Some(part) = self.unsent.front_mut() {
             let reply = match &mut self.reply {
                 Some(reply) => reply,
-                reply => match self.respond.send_response(head(), false) {
+                reply => match self.respond.send_response(response_head(), false) {
                     Ok(stream) => reply.insert(stream),
                     // The client has cancelled the call. That is reported when messages are received.
                     Err(_) => return 0,
@@ -250,7 +250,7 @@ impl Stream {
         match &mut self.reply {
             Some(reply) => _ = reply.send_trailers(status),
             None => {
-                let mut response = head();
+                let mut response = response_head();
                 response.headers_mut().extend(status);
                 response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("gzip"));
                 let _ = self.respond.send_response(response, true);
@@ -259,7 +259,7 @@ impl Stream {
     }
 }
 
-fn head() -> Response<()> {
+fn response_head() -> Response<()> {
     let mut response = Response::new(());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC));
     response

@@ -1,4 +1,4 @@
-//! One HTTP/2 connection, as a state machine over bytes. A stream carries a [`call`] of gRPC or a [`plain`] request,
+//! One HTTP/2 connection, as a state machine over bytes. A stream carries a gRPC [`call`] or a [`plain`] request,
 //! depending on its content type. Plain requests occur because curl, browsers and Go programs use HTTP/2 for everything
 //! over TLS.
 //!
@@ -110,7 +110,7 @@ impl Http2Connection {
     /// Lets `h2` read and write, and accepts calls. Returns whether any call was accepted.
     fn accept(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) -> Result<bool, Closed> {
         let ConnectionPhase::Open(connection) = &mut self.phase else { unreachable!("the handshake is complete") };
-        let mut is_accepting = false;
+        let mut has_accepted = false;
         while let Poll::Ready(next) = connection.poll_accept(context) {
             let (request, respond) = next.ok_or("closed by the client")?.map_err(|error| error.to_string())?;
             let number = respond.stream_id().as_u32();
@@ -119,9 +119,9 @@ impl Http2Connection {
             } else {
                 self.plain.insert(number, plain::Stream::new(request, respond, self.body_max));
             }
-            is_accepting = true;
+            has_accepted = true;
         }
-        Ok(is_accepting)
+        Ok(has_accepted)
     }
 
     fn receive_requests(&mut self, context: &mut Context<'_>, events: &mut Vec<Event>) {
@@ -135,26 +135,26 @@ impl Http2Connection {
             stream.receive(*number, has_resets, context, events);
             !stream.is_finished
         });
-        let mut at_driver = self.plain.values().filter(|stream| stream.is_for_driver).count();
+        let mut driver_requests = self.plain.values().filter(|stream| stream.is_for_driver).count();
         for (number, stream) in &mut self.plain {
             let Some(request) = stream.waiting_request() else { continue };
             let is_for_driver = json::find(request.uri()).is_none();
-            if !is_for_driver || at_driver < DRIVER_REQUESTS_MAX {
-                at_driver += usize::from(is_for_driver);
+            if !is_for_driver || driver_requests < DRIVER_REQUESTS_MAX {
+                driver_requests += usize::from(is_for_driver);
                 stream.is_for_driver = is_for_driver;
                 stream.serve(*number, &self.names, events);
             }
         }
     }
 
-    /// Returns whether anything was given to `h2`.
+    /// Passes pending replies to `h2`. Returns whether anything was passed.
     fn send_replies(&mut self, events: &mut Vec<Event>) -> bool {
         if self.pipe.is_full() {
             return false;
         }
-        // `h2` was polled before, so it has written everything.
+        // `h2` has just been polled and the pipe is not full, so `h2` has written everything.
         self.outgoing = 0;
-        let mut is_sending = false;
+        let mut has_sent = false;
         self.calls.retain(|number, stream| {
             let taken = stream.send();
             self.outgoing += taken;
@@ -165,19 +165,19 @@ impl Http2Connection {
             if is_finished {
                 stream.finish();
             }
-            is_sending |= is_finished || taken > 0;
+            has_sent |= is_finished || taken > 0;
             !is_finished
         });
         self.plain.retain(|number, stream| {
             let sent = stream.send(*number, events);
             self.outgoing += sent.unwrap_or_default();
-            is_sending |= stream.is_finished || sent.is_some();
+            has_sent |= stream.is_finished || sent.is_some();
             !stream.is_finished
         });
         self.is_idle = (self.calls.is_empty() && self.plain.is_empty())
             || self.calls.values().any(call::Stream::waits_for_client)
             || self.plain.values().any(plain::Stream::waits_for_client);
-        is_sending
+        has_sent
     }
 }
 
@@ -209,8 +209,8 @@ impl Protocol for Http2Connection {
             .values()
             .map(call::Stream::buffered_bytes)
             .chain(self.plain.values().map(plain::Stream::buffered_bytes));
-        let fixed = (self.calls.len() + self.plain.len()) * STREAM_BYTES;
-        self.pipe.unread() + self.outgoing + fixed + streams.sum::<usize>()
+        let overhead = (self.calls.len() + self.plain.len()) * STREAM_BYTES;
+        self.pipe.unread() + self.outgoing + overhead + streams.sum::<usize>()
     }
 
     fn stop(&mut self) {
@@ -220,12 +220,12 @@ impl Protocol for Http2Connection {
     }
 
     fn retire(&mut self, now: Time) -> bool {
-        let is_first = matches!(self.phase, ConnectionPhase::Open(_)) && self.retired_at.is_none();
-        if is_first {
+        let should_retire = matches!(self.phase, ConnectionPhase::Open(_)) && self.retired_at.is_none();
+        if should_retire {
             self.stop();
             self.retired_at = Some(now);
         }
-        is_first
+        should_retire
     }
 
     fn send(&mut self, stream: u32, message: Bytes, shared: &mut SharedReplies) {
@@ -272,15 +272,15 @@ impl Protocol for Http2Connection {
                 Poll::Pending => return Ok(()),
             }
         }
-        let before = events.len();
+        let initial_event_count = events.len();
         loop {
-            let is_accepting = self.accept(context, events)?;
+            let has_accepted = self.accept(context, events)?;
             self.receive_requests(context, events);
-            let is_sending = self.send_replies(events);
-            if is_sending || events.len() > before {
+            let has_sent = self.send_replies(events);
+            if has_sent || events.len() > initial_event_count {
                 self.last_progress_at = now;
             }
-            if !is_sending && !is_accepting {
+            if !has_sent && !has_accepted {
                 return Ok(());
             }
         }
@@ -289,7 +289,7 @@ impl Protocol for Http2Connection {
 
 /// Passes `h2` as much of `part` as flow control allows, and leaves the rest. Returns the number of bytes.
 fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
-    let before = part.len();
+    let initial_length = part.len();
     while !part.is_empty() {
         reply.reserve_capacity(part.len());
         let length = reply.capacity().min(part.len());
@@ -298,5 +298,5 @@ fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
             break;
         }
     }
-    before - part.len()
+    initial_length - part.len()
 }

@@ -30,7 +30,7 @@ pub(super) struct Stream {
     body_max: usize,
     /// The response has no body, because the method is HEAD.
     is_head: bool,
-    /// The driver answers the request, so it starts no call.
+    /// The request is answered by the driver, and so starts no call.
     pub is_for_driver: bool,
     pub exchange: Exchange,
     respond: SendResponse<Bytes>,
@@ -48,7 +48,7 @@ impl Stream {
             // An error means that the client has cancelled the request, which the next poll of the body reports.
             let _ = respond.send_informational(interim);
         }
-        let has_many_headers = head.headers.len() > HEADER_COUNT_MAX;
+        let has_too_many_headers = head.headers.len() > HEADER_COUNT_MAX;
         let mut stream = Self {
             is_head: head.method == Method::HEAD,
             head_bytes: head_bytes(&head),
@@ -62,7 +62,7 @@ impl Stream {
             reply: None,
             is_finished: false,
         };
-        if has_many_headers {
+        if has_too_many_headers {
             (stream.request, stream.body) = (None, None);
             stream.exchange.refuse_many_headers();
         }
@@ -140,7 +140,7 @@ impl Stream {
             sent = Some(0);
         }
         let Some(reply) = &mut self.reply else { return sent };
-        while let Some((part, message)) = self.exchange.parts.front_mut() {
+        while let Some((part, message_length)) = self.exchange.parts.front_mut() {
             let length = send_part(reply, part);
             if length > 0 {
                 *sent.get_or_insert(0) += length;
@@ -148,7 +148,7 @@ impl Stream {
             if !part.is_empty() {
                 return sent;
             }
-            events.push(Event::Taken { stream, bytes: *message });
+            events.push(Event::Taken { stream, bytes: *message_length });
             self.exchange.parts.pop_front();
         }
         if self.exchange.is_complete {

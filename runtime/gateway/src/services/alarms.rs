@@ -26,7 +26,7 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     let alarms = match (alarm_request.action(), kind) {
         (AlarmAction::Get, _) => {
             check_writable(call).await?;
-            call.member(active).into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).collect()
+            call.member(active_alarms).into_iter().filter(|alarm| kind.is_none_or(|kind| kind == alarm.kind)).collect()
         }
         (_, None) => Vec::new(),
         (action, Some(kind)) => {
@@ -42,9 +42,9 @@ pub async fn alarm(call: &Call, alarm_request: AlarmRequest) -> Result<AlarmResp
     Ok(AlarmResponse { header, alarms: alarms.into_iter().map(to_message).collect() })
 }
 
-/// Fails if writes would fail. `etcdctl endpoint health` expects that of a request to list alarms, because in etcd that
-/// request goes through the log. The check refreshes an empty list of leases. That write changes nothing, is allowed
-/// under every alarm, and does not wait behind other writes.
+/// Fails if writes would fail. In etcd, listing alarms goes through the log, and `etcdctl endpoint health` relies on
+/// that. The check refreshes an empty list of leases: a write that changes nothing, is allowed under every alarm, and
+/// does not wait behind other writes.
 async fn check_writable(call: &Call) -> Result<(), Error> {
     if let Some(text) = call.member(disk_error) {
         return Err(Error::with(Code::Unavailable, text));
@@ -58,11 +58,12 @@ async fn check_writable(call: &Call) -> Result<(), Error> {
 
 /// The alarms, and any failure of the disk, as the `errors` of `Maintenance/Status`.
 pub(super) fn errors(member: &MemberStatus) -> impl Iterator<Item = String> {
-    let alarms = active(member).into_iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind));
+    let alarms =
+        active_alarms(member).into_iter().map(|alarm| format!("memberID:{} alarm:{} ", alarm.member, alarm.kind));
     alarms.chain(disk_error(member))
 }
 
-fn active(member: &MemberStatus) -> Vec<Alarm> {
+fn active_alarms(member: &MemberStatus) -> Vec<Alarm> {
     let mut alarms = member.usage.alarms.clone();
     let no_space = Alarm { member: member_id(member.status.node), kind: AlarmKind::NoSpace };
     if (member.usage.state.exceeds(100) || member.storage == Storage::Full) && !alarms.contains(&no_space) {

@@ -89,21 +89,21 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
     if call.member(MemberStatus::is_learner) {
         return Err(error::AT_LEARNER);
     }
-    let (deadline, mut is_current) = (call.now() + CHANGE_TIMEOUT, false);
+    let (deadline, mut is_roster_fresh) = (call.now() + CHANGE_TIMEOUT, false);
     loop {
-        let before = roster(call).await?;
-        let error = match before.edited(&edit) {
-            Ok(None) if is_current => return Ok(before),
+        let old_roster = roster(call).await?;
+        let error = match old_roster.edited(&edit) {
+            Ok(None) if is_roster_fresh => return Ok(old_roster),
             Ok(None) => {
                 // The edit seems to change nothing, but the local roster may be stale. Catch up with a read, and check
                 // again.
-                is_current = call.current_revision().await.map(|_| true)?;
+                is_roster_fresh = call.current_revision().await.map(|_| true)?;
                 continue;
             }
             Ok(Some(change)) => {
                 // As in etcd, a cluster of one may get a second member, although the cluster then needs both members.
                 let request =
-                    Admin::ChangeMembers { change: Box::new(change.clone()), force: before.voters.len() == 1 };
+                    Admin::ChangeMembers { change: Box::new(change.clone()), force: old_roster.voters.len() == 1 };
                 match call.ask_node(|tag| ClientRequest::new(tag, request)).await? {
                     ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
                     ClientResponse::Refused { refusal, .. } if refusal.never_queued() => {
@@ -141,7 +141,7 @@ fn change_refused(why: impl ToString) -> Error {
     Error::with(Code::FailedPrecondition, why.to_string())
 }
 
-/// The learners with new ids. The other learners replace the lost disks of voters.
+/// The learners whose ids belong to no voter. Every other learner replaces a voter's lost disk.
 fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &RosterDisk)> {
     roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
 }
@@ -196,11 +196,11 @@ fn invalid_peer_address(address: &str, why: &str) -> Error {
 /// The error for an attempt to add a member that is not running yet.
 fn not_joined(roster: &Roster, peer: &str) -> Error {
     let id = roster.voters.keys().chain(roster.learners.keys()).max().map_or(0, |last| last.0 + 1);
-    let running = roster.voters.get(&roster.node).and_then(|disk| disk.addresses.client.as_deref());
+    let join_address = roster.voters.get(&roster.node).and_then(|disk| disk.addresses.client.as_deref());
     let text = format!(
         "no new member has joined with the peer address {peer}. Add a [[member]] with id = {id} and this address to \
          its ios.toml, start it, and repeat this command: ios serve --id {id} --config ios.toml --data DIR --join {}",
-        running.unwrap_or("HOST:PORT")
+        join_address.unwrap_or("HOST:PORT")
     );
     Error::with(Code::FailedPrecondition, text)
 }

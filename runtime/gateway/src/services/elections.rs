@@ -26,19 +26,19 @@ pub async fn campaign(call: &Call, campaign: CampaignRequest) -> Result<Campaign
 pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<ProclaimResponse, Error> {
     let leader = proclaim.leader.ok_or(error::NO_LEADER_KEY)?;
     let put = Operation::put_with_lease(&leader.key, &proclaim.value, LeaseId(leader.lease.cast_unsigned()));
-    let (revision, is_leader) = write_as(call, &leader, put).await?;
+    let (revision, is_leader) = write_if_leader(call, &leader, put).await?;
     if is_leader { Ok(ProclaimResponse { header: call.header(revision) }) } else { Err(error::NOT_ELECTED) }
 }
 
 /// Gives up the leadership. It is not an error if the leadership is already lost.
 pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse, Error> {
     let leader = resign.leader.ok_or(error::NO_LEADER_KEY)?;
-    let (revision, _) = write_as(call, &leader, Operation::delete(&leader.key)).await?;
+    let (revision, _) = write_if_leader(call, &leader, Operation::delete(&leader.key)).await?;
     Ok(ResignResponse { header: call.header(revision) })
 }
 
 /// Executes an operation if the leader's key still exists. Returns the current revision, and whether the key existed.
-async fn write_as(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> Result<(Revision, bool), Error> {
+async fn write_if_leader(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> Result<(Revision, bool), Error> {
     let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
     let transaction = Transaction::default().when(fence.compare()).then(operation);
     let (revision, reply) = call.execute(ExecutionMode::Write, request(transaction.operation())).await?;
@@ -58,17 +58,17 @@ pub async fn leader(call: &Call, leader: LeaderRequest) -> Result<LeaderResponse
     next_leader(call, &mut observer).await?.ok_or(error::NO_LEADER_ELECTED)
 }
 
-/// Sends the current leader, and sends it again after each change of the leader or its value. Changes in quick
+/// Sends the current leader, and again whenever the leader or its value changes. Changes in quick
 /// succession may be reported as one.
 pub async fn observe(call: &Call) -> Result<(), Error> {
     let request: LeaderRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
-    let (mut observer, mut last) = (RecipeDriver::start(call, Observer::of_any_key(&request.name)), None);
+    let (mut observer, mut last_sent) = (RecipeDriver::start(call, Observer::of_any_key(&request.name)), None);
     loop {
         if let Some(leader) = next_leader(call, &mut observer).await?
-            && last != leader.kv
+            && last_sent != leader.kv
         {
             call.send(&leader).await;
-            last = leader.kv;
+            last_sent = leader.kv;
         }
     }
 }

@@ -63,13 +63,13 @@ pub async fn list(call: &Call, (): ()) -> Result<HealthListResponse, Error> {
 /// Sends the status at once, and then whenever it has changed.
 pub async fn watch(call: &Call) -> Result<(), Error> {
     let request: HealthCheckRequest = decode(call.message().await.ok_or(error::NO_MESSAGE)?)?;
-    let mut last = None;
+    let mut last_status = None;
     loop {
         let response = status(call, &request.service).await;
-        if last.replace(response.status) != Some(response.status) {
+        if last_status.replace(response.status) != Some(response.status) {
             call.send(&response).await;
         }
-        let next = call.now() + CHECK_INTERVAL;
-        while !matches!(call.next_event(Some(next)).await, CallEvent::Timeout) {}
+        let next_check_at = call.now() + CHECK_INTERVAL;
+        while !matches!(call.next_event(Some(next_check_at)).await, CallEvent::Timeout) {}
     }
 }

@@ -18,7 +18,7 @@ use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
 use iosdb_store::{Attach, Operation, Put};
 
 /// `etcdctl endpoint health` reads this key, whether it exists or not.
-const HEALTH: &[u8] = b"health";
+const HEALTH_KEY: &[u8] = b"health";
 
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Error> {
     ranges::check(&request)?;
@@ -30,7 +30,7 @@ async fn read_range(call: &Call, request: &RangeRequest, strategy: ReadStrategy)
     ranges::push(request, strategy, &mut operations);
     let (mode, payload) = (ranges::mode(request.serializable), operations.into());
     let (revision, reply) = match &request.key[..] {
-        HEALTH => call.execute_urgently(mode, payload).await?,
+        HEALTH_KEY => call.execute_urgently(mode, payload).await?,
         _ => call.execute(mode, payload).await?,
     };
     let mut partial = ranges::take(request, strategy, &reply, &mut results(&reply)?.into_iter())?;
@@ -93,8 +93,8 @@ pub async fn delete(call: &Call, delete: DeleteRangeRequest) -> Result<DeleteRan
 }
 
 pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResponse, Error> {
-    let rewrites = transactions::check(&transaction)?;
-    let execute = async |strategy| execute_transaction(call, &transaction, rewrites, strategy).await;
+    let has_overlap = transactions::check(&transaction)?;
+    let execute = async |strategy| execute_transaction(call, &transaction, has_overlap, strategy).await;
     if transactions::writes(&transaction) {
         execute(ReadStrategy::SingleRequest).await
     } else {
@@ -105,10 +105,10 @@ pub async fn transaction(call: &Call, transaction: TxnRequest) -> Result<TxnResp
 async fn execute_transaction(
     call: &Call,
     transaction: &TxnRequest,
-    rewrites: bool,
+    has_overlap: bool,
     strategy: ReadStrategy,
 ) -> Result<TxnResponse, Error> {
-    let (mode, payload) = transactions::encode(transaction, rewrites, strategy, compacted(call));
+    let (mode, payload) = transactions::encode(transaction, has_overlap, strategy, compacted_revision(call));
     let (revision, reply) = call.execute(mode, payload).await?;
     let mut partial = transactions::take(transaction, strategy, &reply, only_result(&reply)?)?;
     partial.read_remaining(call, revision).await?;
@@ -118,12 +118,12 @@ async fn execute_transaction(
 }
 
 /// The revision of the last compaction. Before the first one, it is -1, as in etcd.
-fn compacted(call: &Call) -> i64 {
+fn compacted_revision(call: &Call) -> i64 {
     call.member(|member| if member.oldest == Revision(0) { -1 } else { member.oldest.0.cast_signed() })
 }
 
 pub async fn compact(call: &Call, compact: CompactionRequest) -> Result<CompactionResponse, Error> {
-    if compact.revision == 0 && compacted(call) < 0 {
+    if compact.revision == 0 && compacted_revision(call) < 0 {
         return Ok(CompactionResponse { header: call.header(call.current_revision().await?) });
     }
     let revision = Revision(compact.revision.max(0).cast_unsigned());

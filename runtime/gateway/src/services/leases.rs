@@ -30,7 +30,7 @@ pub async fn grant(call: &Call, grant: LeaseGrantRequest) -> Result<LeaseGrantRe
     if grant.ttl > TTL_MAX {
         return Err(error::TTL_TOO_LARGE);
     }
-    // The protocol counts in seconds, so a shorter time could not be reported to the client.
+    // The protocol counts in seconds, so a TTL below one second could not be reported to the client.
     let ttl = Span::secs(grant.ttl.max(1).cast_unsigned());
     let (revision, reply) =
         call.execute(ExecutionMode::Write, request(Operation::Grant { lease: lease(grant.id), ttl })).await?;
@@ -70,17 +70,18 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
 
 /// The remaining TTL is measured in log time, which stands still while the cluster is idle. So this request goes
 /// through the log, like a write.
-pub async fn time_to_live(call: &Call, show: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
-    let operation = Operation::ShowLease { lease: lease(show.id), keys: show.keys };
+pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Error> {
+    let operation = Operation::ShowLease { lease: lease(query.id), keys: query.keys };
     let (revision, reply) = call.execute(ExecutionMode::Write, request(operation)).await?;
-    let none = LeaseTimeToLiveResponse { header: call.header(revision), id: show.id, ttl: -1, ..Default::default() };
+    let not_found =
+        LeaseTimeToLiveResponse { header: call.header(revision), id: query.id, ttl: -1, ..Default::default() };
     match only_result(&reply) {
         Ok(OperationResult::Lease { ttl, left, keys, .. }) => {
             let keys = keys.items().map(|key| reply.slice_ref(key)).collect();
-            Ok(LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..none })
+            Ok(LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..not_found })
         }
         Ok(_) => Err(error::UNEXPECTED),
-        Err(error) if error == error::LEASE_NOT_FOUND => Ok(none),
+        Err(error) if error == error::LEASE_NOT_FOUND => Ok(not_found),
         Err(error) => Err(error),
     }
 }

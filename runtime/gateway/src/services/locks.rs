@@ -14,7 +14,7 @@ use iosdb_store::{
     recipes::{Contender, ContenderState, Fence},
 };
 
-/// The time to live of the lease that is granted if the client names no lease.
+/// The time to live of the lease that is granted if the client specifies no lease.
 const DEFAULT_TTL: Span = Span::secs(60);
 
 pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error> {

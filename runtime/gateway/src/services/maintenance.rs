@@ -57,9 +57,9 @@ pub async fn defragment(_: &Call, _: DefragmentRequest) -> Result<DefragmentResp
 }
 
 /// The target may be the current leader. As in etcd, the reply has no header.
-pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
+pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<MoveLeaderResponse, Error> {
     let members = call.member(|member| member.status.members.clone());
-    let target = members.into_iter().find(|node| member_id(*node) == to.target_id);
+    let target = members.into_iter().find(|node| member_id(*node) == transfer.target_id);
     let target: NodeId = target.ok_or(error::BAD_TRANSFEREE)?;
     if call.member(|member| member.status.node == target && member.status.leader == Some(target)) {
         return Ok(MoveLeaderResponse::default());
@@ -72,8 +72,8 @@ pub async fn move_leader(call: &Call, to: MoveLeaderRequest) -> Result<MoveLeade
     }
 }
 
-/// Hashes all keys at a revision, reading this member's own state in pages. The hash is equal at all members that have
-/// that revision. Returns the hash, the hashed revision and the current revision.
+/// Hashes all keys at a revision, reading this member's own state in pages. All members that have that revision
+/// compute the same hash. Returns the hash, the hashed revision and the current revision.
 async fn hash_at(call: &Call, mut at: Revision) -> Result<(u32, Revision, Revision), Error> {
     let mut hash = crc32fast::Hasher::new();
     // Hash a constant first: the CRC of empty input is 0, which clients treat as a missing hash.
@@ -109,8 +109,8 @@ pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Error> {
     Ok(HashResponse { header: call.header(current), hash })
 }
 
-pub async fn hash_kv(call: &Call, of: HashKvRequest) -> Result<HashKvResponse, Error> {
-    let (hash, at, current) = hash_at(call, Revision(of.revision.max(0).cast_unsigned())).await?;
+pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse, Error> {
+    let (hash, at, current) = hash_at(call, Revision(query.revision.max(0).cast_unsigned())).await?;
     Ok(HashKvResponse {
         header: call.header(current),
         hash,
@@ -123,7 +123,7 @@ pub async fn hash_kv(call: &Call, of: HashKvRequest) -> Result<HashKvResponse, E
 /// the backup has what this member has applied, so data can be saved even from a cluster without a quorum.
 pub async fn snapshot(call: &Call) -> Result<(), Error> {
     call.message().await.ok_or(error::NO_MESSAGE)?;
-    // A member has no snapshot before the first entry of the log.
+    // Use a write, because a member has no snapshot until the log has an entry.
     let current = call.latest_revision(ExecutionMode::Write).await?;
     if call.member(|member| member.status.leader.is_none() && member.status.applied == Index(0)) {
         return Err(error::NO_LEADER);
@@ -132,19 +132,19 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (cluster, member, unix_ns) = call.member(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
     // The remaining bytes. This is an upper bound, because the backup leaves out parts of the snapshot.
-    let mut left = snapshot.seal.length;
+    let mut remaining = snapshot.seal.length;
     let send = async |blob: Bytes, remaining_bytes: u64| {
         let header = call.header(snapshot.revision);
         call.send(&SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() }).await;
     };
     let (mut encoder, head) = Encoder::begin(&head);
-    send(head.into(), left).await;
+    send(head.into(), remaining).await;
     for number in 0..snapshot.seal.blocks() {
         // Apply backpressure first: a block that is read too early would wait in memory.
         call.wait_for_capacity().await;
         let block = snapshot_block(call, snapshot.seal, number).await?;
-        left -= block.len() as u64;
-        send(encoder.block(&block).map_err(|_| error::UNEXPECTED)?.into(), left).await;
+        remaining -= block.len() as u64;
+        send(encoder.block(&block).map_err(|_| error::UNEXPECTED)?.into(), remaining).await;
     }
     send(encoder.finish().map_err(|_| error::UNEXPECTED)?.into(), 0).await;
     Ok(())
@@ -153,14 +153,14 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 /// Waits until this member has a snapshot at `revision` or later.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
     let mut above = None;
-    let (mut progress, mut deadline) = (None, call.now() + SNAPSHOT_STALL_TIMEOUT);
+    let (mut last_written, mut deadline) = (None, call.now() + SNAPSHOT_STALL_TIMEOUT);
     while call.now() < deadline {
-        let (reached, applied) = call.member(|member| (member.status.revision, member.status.applied));
-        if reached >= revision && applied > Index(0) {
+        let (member_revision, applied) = call.member(|member| (member.status.revision, member.status.applied));
+        if member_revision >= revision && applied > Index(0) {
             let above = *above.get_or_insert(applied);
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
-                ClientResponse::Snapshot { written, .. } if progress.replace(written) != Some(written) => {
+                ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
                     deadline = call.now() + SNAPSHOT_STALL_TIMEOUT;
                 }
                 ClientResponse::Snapshot { .. } => {}

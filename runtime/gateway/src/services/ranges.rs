@@ -103,13 +103,13 @@ fn count(request: &RangeRequest) -> Range<'_> {
     Range { at, part: Part::Count, ..Range::new(keys(&request.key, &request.range_end)) }
 }
 
-/// The operation that reads a range, after `known` keys were already returned.
-fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<'_> {
+/// The operation that reads a range, given that earlier pages have yielded `returned` keys.
+fn range(request: &RangeRequest, strategy: ReadStrategy, returned: usize) -> Range<'_> {
     if request.count_only {
         return count(request);
     }
     // An upper bound of 0 means that there is no upper bound.
-    let within = |first: i64, last: i64| {
+    let revision_bounds = |first: i64, last: i64| {
         let last = if last == 0 { u64::MAX } else { last.max(0).cast_unsigned() };
         (Revision(first.max(0).cast_unsigned()), Revision(last))
     };
@@ -117,11 +117,11 @@ fn range(request: &RangeRequest, strategy: ReadStrategy, known: usize) -> Range<
     let is_sorted_in_gateway = strategy.sorts_in_gateway(request);
     let needs_values = is_sorted_in_gateway && request.sort_target() == SortTarget::Value;
     Range {
-        limit: limit.and_then(|limit| u32::try_from(limit - known as u64).ok()).unwrap_or(u32::MAX),
+        limit: limit.and_then(|limit| u32::try_from(limit - returned as u64).ok()).unwrap_or(u32::MAX),
         order: if is_sorted_in_gateway { Order::default() } else { order(request) },
         part: if request.keys_only && !needs_values { Part::Keys } else { Part::Entries },
-        modified: within(request.min_mod_revision, request.max_mod_revision),
-        created: within(request.min_create_revision, request.max_create_revision),
+        modified: revision_bounds(request.min_mod_revision, request.max_mod_revision),
+        created: revision_bounds(request.min_create_revision, request.max_create_revision),
         ..count(request)
     }
 }
@@ -159,14 +159,14 @@ pub(super) fn take<'a>(
     results: &mut impl Iterator<Item = OperationResult<'a>>,
 ) -> Result<PartialRange, Error> {
     let mut partial = PartialRange { response: RangeResponse::default(), strategy, next: None, next_counted: None };
-    partial.add(request, reply, &found(results.next())?);
+    partial.add(request, reply, &expect_found(results.next())?);
     if needs_count(request) {
-        partial.count(reply, &found(results.next())?);
+        partial.count(reply, &expect_found(results.next())?);
     }
     Ok(partial)
 }
 
-fn found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
+fn expect_found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
     match result {
         Some(OperationResult::Found(found)) => Ok(found),
         _ => Err(error::UNEXPECTED),
@@ -174,7 +174,7 @@ fn found(result: Option<OperationResult<'_>>) -> Result<Found<'_>, Error> {
 }
 
 /// The first key of the next page, if there is one.
-fn next(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
+fn next_page_key(reply: &Bytes, found: &Found<'_>) -> Option<Bytes> {
     (found.more && !found.next.is_empty()).then(|| reply.slice_ref(found.next))
 }
 
@@ -185,13 +185,13 @@ impl PartialRange {
         }
         self.response.kvs.extend(found.pairs.items().map(|pair| key_value(reply, pair)));
         let is_full = self.strategy.limit(request).is_some_and(|limit| self.response.kvs.len() as u64 >= limit);
-        self.next = next(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
+        self.next = next_page_key(reply, found).filter(|_| !is_full && self.strategy != ReadStrategy::SingleRequest);
         self.response.more = found.more && self.next.is_none();
     }
 
     fn count(&mut self, reply: &Bytes, found: &Found<'_>) {
         self.response.count += found.count.cast_signed();
-        self.next_counted = next(reply, found);
+        self.next_counted = next_page_key(reply, found);
     }
 
     pub fn is_complete(&self) -> bool {
@@ -212,13 +212,13 @@ impl PartialRange {
         while let Some(key) = self.next.take() {
             let rest = RangeRequest { key, revision: at, ..request.clone() };
             let (_, reply) = read(range(&rest, self.strategy, self.response.kvs.len())).await?;
-            let found = found(Some(only_result(&reply)?))?;
+            let found = expect_found(Some(only_result(&reply)?))?;
             call.collect(reply.len() + found.count as usize * size_of::<KeyValue>())?;
             self.add(request, &reply, &found);
         }
         while let Some(key) = self.next_counted.take() {
             let (_, reply) = read(count(&RangeRequest { key, revision: at, ..request.clone() })).await?;
-            self.count(&reply, &found(Some(only_result(&reply)?))?);
+            self.count(&reply, &expect_found(Some(only_result(&reply)?))?);
         }
         Ok(())
     }

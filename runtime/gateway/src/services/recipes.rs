@@ -49,8 +49,8 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         self.recipe.step(self.call.now(), input, &mut self.outputs);
     }
 
-    /// Runs the recipe until it has processed the outcome of its next request. The outer error ends the call; the inner
-    /// error is that of the request.
+    /// Runs the recipe until it has processed the outcome of its next request. An outer error ends the call; an inner
+    /// error means that the request failed.
     pub async fn next_result(&mut self) -> Result<RequestResult, Error> {
         loop {
             while !self.outputs.is_empty() {
@@ -89,10 +89,10 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
         loop {
             match (self.call.next_event(self.recipe.deadline()).await, self.watch) {
                 (CallEvent::Timeout, _) => return Ok(RecipeInput::Wake),
-                (CallEvent::WatchEvents { watch: id, payload, .. }, Some((watch, open))) if id == open => {
+                (CallEvent::WatchEvents { watch: id, payload, .. }, Some((watch, open_id))) if id == open_id => {
                     return Ok(RecipeInput::Events { watch, payload });
                 }
-                (CallEvent::WatchRefused { watch: id, refusal }, Some((watch, open))) if id == open => {
+                (CallEvent::WatchRefused { watch: id, refusal }, Some((watch, open_id))) if id == open_id => {
                     if matches!(refusal, Refusal::Overloaded { .. }) {
                         return Err(error::TOO_MANY_REQUESTS);
                     }

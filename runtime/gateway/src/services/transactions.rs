@@ -33,16 +33,16 @@ pub(super) fn check(transaction: &TxnRequest) -> Result<bool, Error> {
     if count > OPERATIONS_MAX {
         return Err(error::TOO_MANY_OPERATIONS);
     }
-    let rewrites = check_writes(&transaction.success)?.overlap() | check_writes(&transaction.failure)?.overlap();
-    if count + usize::from(rewrites) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(rewrites) }
+    let has_overlap = check_writes(&transaction.success)?.overlap() | check_writes(&transaction.failure)?.overlap();
+    if count + usize::from(has_overlap) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(has_overlap) }
 }
 
 /// Checks the operations one by one. A nested transaction shares the limit of its parent. Returns how many operations
-/// and compares the store gets.
+/// and compares will be sent to the store.
 fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Error> {
     let TxnRequest { compare, success, failure } = transaction;
     let longest = compare.len().max(success.len()).max(failure.len());
-    let left = limit.checked_sub(longest).ok_or(error::TOO_MANY_OPERATIONS)?;
+    let nested_limit = limit.checked_sub(longest).ok_or(error::TOO_MANY_OPERATIONS)?;
     if compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(error::EMPTY_KEY);
     }
@@ -57,7 +57,7 @@ fn check_operations(transaction: &TxnRequest, limit: usize) -> Result<usize, Err
             Some(Request::RequestPut(put)) => kv::check_put(put)?,
             Some(Request::RequestDeleteRange(delete)) if delete.key.is_empty() => return Err(error::EMPTY_KEY),
             Some(Request::RequestDeleteRange(_)) => {}
-            Some(Request::RequestTxn(nested)) => count += check_operations(nested, left)?,
+            Some(Request::RequestTxn(nested)) => count += check_operations(nested, nested_limit)?,
             None => return Err(error::KEY_NOT_FOUND),
         }
     }
@@ -73,7 +73,7 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        // Etcd's check treats the end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
+        // etcd's check treats the end `\0` as an ordinary key, so an open-ended deletion conflicts with no put.
         let is_deleted = self.deleted.iter().any(|keys| !matches!(keys, Keys::From(_)) && keys.contains(key));
         if self.put.insert(key) && !is_deleted { Ok(()) } else { Err(error::DUPLICATE_KEY) }
     }
@@ -122,12 +122,12 @@ pub(super) fn writes(transaction: &TxnRequest) -> bool {
 /// The request for the store, and how it is executed. `compacted` is the revision of the last compaction, or -1.
 pub(super) fn encode(
     transaction: &TxnRequest,
-    rewrites: bool,
+    has_overlap: bool,
     strategy: ReadStrategy,
     compacted: i64,
 ) -> (ExecutionMode, Bytes) {
     let mut request = Vec::new();
-    if rewrites {
+    if has_overlap {
         Operation::AllowRewrites.encode(&mut request);
     }
     push(transaction, strategy, compacted, &mut request);
@@ -148,7 +148,7 @@ fn is_serializable(transaction: &TxnRequest) -> bool {
 
 fn push(transaction: &TxnRequest, strategy: ReadStrategy, compacted: i64, out: &mut Vec<u8>) {
     let mut compares = Vec::new();
-    transaction.compare.iter().for_each(|compare| compare_in_store(compare).encode(&mut compares));
+    transaction.compare.iter().for_each(|compare| to_store_compare(compare).encode(&mut compares));
     let [then, otherwise] =
         [&transaction.success, &transaction.failure].map(|list| operations(list, strategy, compacted));
     Operation::If { compares: List::new(&compares), then: List::new(&then), otherwise: List::new(&otherwise) }
@@ -174,9 +174,9 @@ fn operations(list: &[RequestOp], strategy: ReadStrategy, compacted: i64) -> Vec
 
 /// Translates a compare for the store. An operand that is missing, or whose type does not match the target, counts as 0
 /// or as empty.
-fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
+fn to_store_compare(compare: &Compare) -> store::Compare<'_> {
     let keys = keys(&compare.key, &compare.range_end);
-    let fixed = |holds| {
+    let always = |holds| {
         let relation = if holds { Relation::NotEqual } else { Relation::Equal };
         store::Compare { keys, relation, target: Target::Version(u64::MAX) }
     };
@@ -184,8 +184,8 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
     // target counts as equal.
     match (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target)) {
         (Err(_), Ok(CompareTarget::Value)) => return store::Compare { keys, ..store::Compare::present(b"") },
-        (Err(_), _) => return fixed(true),
-        (Ok(result), Err(_)) => return fixed(result == CompareResult::Equal),
+        (Err(_), _) => return always(true),
+        (Ok(result), Err(_)) => return always(result == CompareResult::Equal),
         (Ok(_), Ok(_)) => {}
     }
     let number = match (compare.target(), &compare.target_union) {
@@ -204,12 +204,11 @@ fn compare_in_store(compare: &Compare) -> store::Compare<'_> {
         (CompareTarget::Value, Some(TargetUnion::Value(value))) => Target::Value(value),
         (CompareTarget::Value, _) => Target::Value(b""),
     };
-    // The store has no negative versions and revisions. So every stored version or revision is greater than a negative
-    // number.
+    // Versions and revisions in the store are unsigned, so they are all greater than a negative operand.
     let is_below_all = number < 0 && compare.target() != CompareTarget::Lease;
     let relation = match compare.result() {
-        CompareResult::Less if is_below_all => return fixed(false),
-        CompareResult::Greater if is_below_all => return fixed(true),
+        CompareResult::Less if is_below_all => return always(false),
+        CompareResult::Greater if is_below_all => return always(true),
         CompareResult::Equal => Relation::Equal,
         CompareResult::NotEqual => Relation::NotEqual,
         CompareResult::Less => Relation::Less,
@@ -299,14 +298,14 @@ impl PartialTxn<'_> {
 pub(super) fn add_headers(response: &mut TxnResponse, revision: Revision) {
     let mut headers = Vec::new();
     collect_headers(response, &mut headers);
-    let before = headers.iter().position(|(_, has_written)| *has_written).unwrap_or(0);
+    let first_write = headers.iter().position(|(_, has_written)| *has_written).unwrap_or(0);
     for (position, (header, _)) in headers.into_iter().enumerate() {
-        let revision = revision.0.cast_signed() - i64::from(position < before);
+        let revision = revision.0.cast_signed() - i64::from(position < first_write);
         *header = Some(ResponseHeader { revision, ..Default::default() });
     }
 }
 
-/// The headers of all operations in their order, each with whether its operation has changed a key. As in etcd, the
+/// Collects the headers of all operations in order, and flags those whose operation changed a key. As in etcd, the
 /// header of a nested transaction stays empty.
 fn collect_headers<'r>(response: &'r mut TxnResponse, headers: &mut Vec<(&'r mut Option<ResponseHeader>, bool)>) {
     for operation in &mut response.responses {

@@ -1,9 +1,9 @@
 //! The service `Watch`: many watches share one stream.
 //!
 //! The requests of a stream are answered in order. A watch without a start revision begins after the current
-//! revision, which is read linearizably. So the client sees every write that begins after the answer `created`, and no
-//! write that ended before it requested the watch. A member without a leader serves watches from its own state, as in
-//! etcd.
+//! revision, which is read linearizably. So the client sees every write that begins after the `created` response, and
+//! no write that completed before the watch was requested. A member without a leader serves watches from its own state,
+//! as in etcd.
 //!
 //! The member sends the events of each watch in order, and reports its progress. The client gets whole revisions. A
 //! progress notification for a revision is sent only after every event up to it. If the member refuses a watch
@@ -77,16 +77,17 @@ struct WatchStream<'c> {
     tags: BTreeMap<RequestId, i64>,
     /// Watches that this member has ended. As in etcd, their clients may still cancel them, and get an answer.
     ended: BTreeSet<i64>,
+    /// Where the search for the next automatically assigned watch id starts.
     last: i64,
-    /// The number of messages that had arrived before the current revision was last read, and the revision that was
-    /// read.
+    /// The last read of the current revision: how many messages had arrived before it, and its result.
     current: (u64, Revision),
     /// Number of messages handled.
     handled: u64,
     /// While a client's progress request is unanswered: the watches whose progress is not known yet.
     awaited: Option<BTreeSet<i64>>,
-    /// When to send progress notifications. The next field says when to reopen watches.
+    /// When to send progress notifications.
     notify_at: Option<Time>,
+    /// When to reopen watches.
     retry_at: Option<Time>,
 }
 
@@ -111,7 +112,7 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
             // all its requests at once.
             CallEvent::EndOfMessages => {}
             CallEvent::WatchEvents { watch, next, payload } => stream.forward_events(watch, next, &payload).await,
-            CallEvent::WatchRefused { watch, refusal } => stream.refused(watch, &refusal).await,
+            CallEvent::WatchRefused { watch, refusal } => stream.handle_refusal(watch, &refusal).await,
             CallEvent::Timeout => stream.wake(),
         }
     }
@@ -170,8 +171,8 @@ impl WatchStream<'_> {
             }
             start => (start, self.response().header),
         };
-        let filters = |filter| create.filters.contains(&(filter as i32));
-        let (no_puts, no_deletes) = (filters(FilterType::Noput), filters(FilterType::Nodelete));
+        let has_filter = |filter| create.filters.contains(&(filter as i32));
+        let (no_puts, no_deletes) = (has_filter(FilterType::Noput), has_filter(FilterType::Nodelete));
         let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes, stale: true };
         if create.watch_id == 0 {
             self.last = id + 1;
@@ -193,7 +194,7 @@ impl WatchStream<'_> {
         };
         self.watches.insert(id, watch);
         self.open(id);
-        self.join_progress(id);
+        self.add_to_progress_request(id);
         if create.progress_notify {
             self.notify_at.get_or_insert(self.call.now() + PROGRESS_INTERVAL);
         }
@@ -280,13 +281,13 @@ impl WatchStream<'_> {
 
     /// Handles the end of a watch at the member. Reopens it with backoff, unless it is compacted or invalid, or the
     /// member is overloaded.
-    async fn refused(&mut self, tag: RequestId, refusal: &Refusal) {
+    async fn handle_refusal(&mut self, tag: RequestId, refusal: &Refusal) {
         let Some(id) = self.tags.remove(&tag) else { return };
         let watch = self.watches.get_mut(&id).expect("its tag is known");
         watch.tag = None;
         watch.take_parts(self.call);
         let with_reason = |cancel_reason| WatchResponse { cancel_reason, ..Default::default() };
-        let last = match refusal {
+        let final_response = match refusal {
             // For a compacted watch, etcd reports neither a reason nor the current revision.
             Refusal::Compacted { oldest } => WatchResponse {
                 header: self.call.header(Revision(0)),
@@ -302,21 +303,26 @@ impl WatchStream<'_> {
                 return;
             }
         };
-        self.end(WatchResponse { watch_id: id, header: last.header.or(self.response().header), ..last }).await;
+        self.end(WatchResponse {
+            watch_id: id,
+            header: final_response.header.or(self.response().header),
+            ..final_response
+        })
+        .await;
     }
 
     /// Ends a watch that its client has not canceled.
-    async fn end(&mut self, last: WatchResponse) {
-        self.remove_watch(last.watch_id);
+    async fn end(&mut self, final_response: WatchResponse) {
+        self.remove_watch(final_response.watch_id);
         if self.ended.len() == ENDED_MAX {
             self.ended.pop_first();
         }
-        self.ended.insert(last.watch_id);
-        self.call.send(&WatchResponse { canceled: true, ..last }).await;
+        self.ended.insert(final_response.watch_id);
+        self.call.send(&WatchResponse { canceled: true, ..final_response }).await;
         self.report_progress().await;
     }
 
-    /// Opens watches again, and asks for the progress of the watches whose clients want notifications.
+    /// Reopens watches that are due, and asks for the progress of the watches whose clients want notifications.
     fn wake(&mut self) {
         let now = self.call.now();
         if self.retry_at.is_some_and(|time| time <= now) {
@@ -330,7 +336,7 @@ impl WatchStream<'_> {
             let revision = self.call.member(|member| member.status.revision);
             let mut notified = self.watches.values_mut().filter(|watch| watch.wants_progress).peekable();
             self.notify_at = notified.peek().is_some().then_some(now + PROGRESS_INTERVAL);
-            for watch in notified.filter(|watch| !watch.is_future(revision)) {
+            for watch in notified.filter(|watch| !watch.starts_in_future(revision)) {
                 watch.is_notification_due = true;
                 watch.request_progress(self.call, revision);
             }
@@ -343,7 +349,7 @@ impl WatchStream<'_> {
     /// every watch is known. As in etcd, there is no answer while a watch waits for a revision in the future.
     async fn request_stream_progress(&mut self) {
         let revision = self.call.member(|member| member.status.revision);
-        if self.watches.values().any(|watch| watch.is_future(revision)) {
+        if self.watches.values().any(|watch| watch.starts_in_future(revision)) {
             return;
         }
         self.watches.values_mut().for_each(|watch| watch.request_progress(self.call, revision));
@@ -352,10 +358,10 @@ impl WatchStream<'_> {
     }
 
     /// Adds a new watch to the client's unanswered progress request, if there is one.
-    fn join_progress(&mut self, id: i64) {
+    fn add_to_progress_request(&mut self, id: i64) {
         let revision = self.call.member(|member| member.status.revision);
         let (Some(awaited), Some(watch)) = (&mut self.awaited, self.watches.get_mut(&id)) else { return };
-        if watch.is_future(revision) {
+        if watch.starts_in_future(revision) {
             self.awaited = None;
         } else {
             awaited.insert(id);
@@ -377,7 +383,7 @@ impl WatchStream<'_> {
 }
 
 impl StreamWatch {
-    fn is_future(&self, revision: Revision) -> bool {
+    fn starts_in_future(&self, revision: Revision) -> bool {
         self.start > revision.next()
     }
 

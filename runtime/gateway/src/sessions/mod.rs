@@ -62,7 +62,7 @@ impl Sessions {
         }
     }
 
-    /// Sends a request on the [`DIRECT`] connection, once.
+    /// Sends a request on the [`DIRECT`] connection, without retries.
     pub fn send(&mut self, request: ClientRequest) {
         self.outbox.inputs.push(Input::Client { connection: DIRECT, request });
     }
@@ -76,9 +76,9 @@ impl Sessions {
             let why = WhyNotDone::QueueFull { limit: REQUESTS_PER_SESSION * SESSIONS_MAX };
             return self.outbox.outcomes.push_back((id, Outcome::NotDone { why }));
         };
-        for new in self.pool.len() as u64..=index as u64 {
-            let connection = ConnectionId(DIRECT.0 + (new + 1) * CONNECTIONS_PER_SESSION);
-            self.pool.push(Session::new(connection, self.seed.wrapping_add(new), now));
+        for new_index in self.pool.len() as u64..=index as u64 {
+            let connection = ConnectionId(DIRECT.0 + (new_index + 1) * CONNECTIONS_PER_SESSION);
+            self.pool.push(Session::new(connection, self.seed.wrapping_add(new_index), now));
         }
         let is_urgent = iosdb_store::is_refresh(&payload);
         let input =
@@ -107,7 +107,7 @@ impl Sessions {
         self.pool.get(index)?.uses(connection).then_some(index)
     }
 
-    /// Whether inputs for the node or outcomes wait to be taken.
+    /// Whether there are outcomes to take, or inputs for the node.
     pub fn has_output(&self) -> bool {
         !self.outbox.inputs.is_empty() || !self.outbox.outcomes.is_empty()
     }

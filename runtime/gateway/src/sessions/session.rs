@@ -1,5 +1,5 @@
 //! One session: the client state machine that remote clients use, connected to the node in memory. So retries,
-//! exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to clients of etcd too.
+//! exactly-once execution and the three outcomes of a request (done, not done, unknown) apply to etcd clients too.
 //!
 //! The client's only endpoint is the node of this member, so the client need not verify the cluster. If another member
 //! leads, the node forwards the requests ([`ConnectionId::is_local`]). Without a leader, or if a forwarded request is

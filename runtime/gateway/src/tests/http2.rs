@@ -1,4 +1,4 @@
-//! Requests over HTTP/2 other than gRPC.
+//! HTTP/2 requests that are not gRPC.
 
 use super::World;
 use crate::{HttpRequest, transport::Pipe};
@@ -32,7 +32,7 @@ impl Http2Client {
         let (mut world, pipe) = (World::new(), Pipe::default());
         world.gateway.connect(CONNECTION);
         let Poll::Ready(Ok((sender, connection))) = pin!(client::handshake(pipe.clone())).poll(&mut context()) else {
-            panic!("the handshake waits for nothing")
+            panic!("the handshake must complete at once")
         };
         let mut client = Self { world, pipe, connection, sender };
         client.run();
@@ -127,15 +127,15 @@ fn json_requests_get_the_right_http_status() {
 fn driver_answers_plain_http_requests() {
     let mut client = Http2Client::new();
     let put = "POST /etcdserverpb.KV/Put";
-    for (line, kind, body) in [
+    for (line, content_type, body) in [
         ("GET /readyz", "text/plain", "not ready"),
         ("GET /readyz", "application/grpc", "not ready"),
         ("HEAD /readyz", "text/plain", ""),
         (put, "text/plain", "not ready"),
         (put, "application/grpc-web", "not ready"),
     ] {
-        let response = client.send(line, &[("content-type", kind)], "");
-        assert_eq!(client.refuse_requests(), 1, "{line} {kind}");
+        let response = client.send(line, &[("content-type", content_type)], "");
+        assert_eq!(client.refuse_requests(), 1, "{line} {content_type}");
         let mut response = client.head(response);
         assert_eq!((response.status().as_u16(), client.read(response.body_mut())), (503, body.to_owned()));
         assert_eq!(response.headers()["content-length"], "9");
@@ -174,7 +174,7 @@ fn truncated_request_is_not_served() {
 fn driver_requests_are_limited_per_connection() {
     let mut client = Http2Client::new();
     let _responses: Vec<_> = (0..70).map(|_| client.send("GET /metrics", &[], "")).collect();
-    assert_eq!(client.ask("POST /v3/kv/put", &[], PUT).0, 200, "calls do not wait for them");
+    assert_eq!(client.ask("POST /v3/kv/put", &[], PUT).0, 200, "calls bypass the driver's queue");
     assert_eq!([(); 4].map(|()| client.refuse_requests()), [32, 32, 6, 0]);
 }
 

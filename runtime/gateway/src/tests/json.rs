@@ -1,4 +1,4 @@
-//! The JSON gateway: its paths, its form of messages, streams and errors.
+//! The JSON gateway: its paths, message format, streams and errors.
 
 use super::World;
 use crate::Code;
@@ -106,9 +106,9 @@ fn requests_may_have_numbers_names_in_camel_case_and_unknown_fields() {
 fn errors_have_the_status_of_their_code() {
     let mut client = JsonClient::new();
     let failure = |code: Code, text: &str| json!({"error": text, "code": code as i32, "message": text}).to_string();
-    let compacted = "etcdserver: mvcc: required revision is a future revision";
+    let future_revision = "etcdserver: mvcc: required revision is a future revision";
     for (path, body, status, answer) in [
-        ("/v3/kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400, failure(Code::OutOfRange, compacted)),
+        ("/v3/kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400, failure(Code::OutOfRange, future_revision)),
         ("/v3/kv/range", "{}", 400, failure(Code::InvalidArgument, "etcdserver: key is not provided")),
         ("/v3/kv/range", "", 400, failure(Code::InvalidArgument, "etcdserver: key is not provided")),
         ("/v3/lease/revoke", r#"{"ID": 7}"#, 404, failure(Code::NotFound, "etcdserver: requested lease not found")),
@@ -130,7 +130,7 @@ fn errors_have_the_status_of_their_code() {
     client.send("GET /v3/kv/range HTTP/1.1\r\nHost: h\r\n\r\n");
     assert_eq!(client.take().0, 405);
     let (status, _) = client.post("/v3/kv/put", "Origin: http://evil.example\r\n", r#"{"key": "YQ=="}"#);
-    assert_eq!(status, 403, "a page of another site");
+    assert_eq!(status, 403, "a cross-origin request is refused");
 }
 
 /// The lines of a chunked body. Each chunk must have one line, because clients rely on it.
@@ -152,7 +152,7 @@ fn watch_streams_one_line_per_response_until_disconnect() {
     let (status, body) = client.post("/v3/watch", "", &create.to_string());
     let created = lines(&body);
     assert_eq!((status, created.len(), &created[0]["result"]["created"]), (200, 1, &json!(true)));
-    assert_eq!(created[0]["result"].get("events"), None, "the first line is alone");
+    assert_eq!(created[0]["result"].get("events"), None, "the first line has no events");
     for (value, revision) in [("1", "2"), ("2", "3")] {
         client.world.put("a", value);
         client.read();
@@ -173,10 +173,10 @@ fn keep_alive_streams_one_line_per_lease() {
     let granted = client.call("/v3/lease/grant", &json!({"TTL": 60, "ID": 0}));
     let id = granted["ID"].as_str().unwrap();
     let (status, body) = client.post("/v3/lease/keepalive", "", &format!("{{\"ID\": {id}}}\n{{\"ID\": \"{}\"}}", 8));
-    let kept = lines(&body);
-    assert_eq!((status, kept.len()), (200, 2));
-    assert_eq!((&kept[0]["result"]["ID"], &kept[0]["result"]["TTL"]), (&json!(id), &json!("60")));
-    assert_eq!(kept[1]["result"].get("TTL"), None, "there is no such lease");
+    let answers = lines(&body);
+    assert_eq!((status, answers.len()), (200, 2));
+    assert_eq!((&answers[0]["result"]["ID"], &answers[0]["result"]["TTL"]), (&json!(id), &json!("60")));
+    assert_eq!(answers[1]["result"].get("TTL"), None, "there is no such lease");
     // The connection accepts further requests.
     assert_eq!(client.call("/v3/lease/leases", &json!({})), json!({"leases": [{"ID": id}]}));
 }
@@ -196,9 +196,9 @@ fn requests_have_limits_in_size_and_time() {
     assert_eq!(deadline(&client), Some(Span::secs(10)));
     client.world.wait(Span::secs(1));
     client.send("POST /v3/watch HTTP/1.1\r\n");
-    assert_eq!(deadline(&client), Some(Span::secs(9)), "the first request counts from the connection");
+    assert_eq!(deadline(&client), Some(Span::secs(9)), "the first timeout starts on connecting");
     client.send("Host: h\r\nContent-Length: 2\r\n\r\n{}");
-    assert_eq!(deadline(&client), None, "this side has to answer");
+    assert_eq!(deadline(&client), None, "no timeout while the request is being served");
     let mut client = JsonClient::new();
     client.call("/v3/kv/put", &json!({"key": "YQ=="}));
     assert_eq!(deadline(&client), Some(Span::secs(60)));

@@ -151,12 +151,12 @@ fn writes_honour_prev_kv_ignore_value_and_ignore_lease() {
     assert_eq!((&previous.value[..], previous.version, response.header.unwrap().revision), (&b"1"[..], 1, 3));
     let pair = world.range(&all()).unwrap().kvs.remove(0);
     assert_eq!((&pair.value[..], pair.version, pair.create_revision, pair.mod_revision), (&b"1"[..], 2, 2, 3));
-    let both = put(&mut world, PutRequest { ignore_value: true, value: bytes("2"), ..Default::default() });
-    assert_eq!(both, failure(Code::InvalidArgument, "etcdserver: value is provided"));
-    let both = put(&mut world, PutRequest { ignore_lease: true, lease: 1, ..Default::default() });
-    assert_eq!(both, failure(Code::InvalidArgument, "etcdserver: lease is provided"));
-    let nameless = world.call::<PutResponse>("/etcdserverpb.KV/Put", &PutRequest::default());
-    assert_eq!(nameless, failure(Code::InvalidArgument, "etcdserver: key is not provided"));
+    let conflicting = put(&mut world, PutRequest { ignore_value: true, value: bytes("2"), ..Default::default() });
+    assert_eq!(conflicting, failure(Code::InvalidArgument, "etcdserver: value is provided"));
+    let conflicting = put(&mut world, PutRequest { ignore_lease: true, lease: 1, ..Default::default() });
+    assert_eq!(conflicting, failure(Code::InvalidArgument, "etcdserver: lease is provided"));
+    let without_key = world.call::<PutResponse>("/etcdserverpb.KV/Put", &PutRequest::default());
+    assert_eq!(without_key, failure(Code::InvalidArgument, "etcdserver: key is not provided"));
 }
 
 #[test]

@@ -21,11 +21,11 @@ use iosdb_core::Span;
 
 const PODS: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 
-/// Executes `then` if the key's `target` field equals `union`. Otherwise, reads the key.
-fn commit(world: &mut World, key: &str, target: CompareTarget, union: TargetUnion, then: Request) -> TxnResponse {
+/// Executes `then` if the key's `target` field equals `expected`. Otherwise, reads the key.
+fn commit(world: &mut World, key: &str, target: CompareTarget, expected: TargetUnion, then: Request) -> TxnResponse {
     let (result, key) = (CompareResult::Equal as i32, bytes(key));
     let compare =
-        Compare { result, target: target as i32, key: key.clone(), target_union: Some(union), ..Default::default() };
+        Compare { result, target: target as i32, key: key.clone(), target_union: Some(expected), ..Default::default() };
     let read = Request::RequestRange(RangeRequest { key, ..Default::default() });
     let [success, failure] = [then, read].map(|request| vec![RequestOp { request: Some(request) }]);
     world.call("/etcdserverpb.KV/Txn", &TxnRequest { compare: vec![compare], success, failure }).unwrap()
@@ -36,10 +36,10 @@ fn commit(world: &mut World, key: &str, target: CompareTarget, union: TargetUnio
 fn write(world: &mut World, key: &str, value: &str, revision: i64, lease: i64) -> Result<i64, i64> {
     let put = Request::RequestPut(PutRequest { key: bytes(key), value: bytes(value), lease, ..Default::default() });
     let response = commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), put);
-    written(&response)
+    write_result(&response)
 }
 
-fn written(response: &TxnResponse) -> Result<i64, i64> {
+fn write_result(response: &TxnResponse) -> Result<i64, i64> {
     match &response.responses[0].response {
         Some(Response::ResponseRange(range)) => Err(range.kvs.first().map_or(0, |entry| entry.mod_revision)),
         _ => Ok(response.header.unwrap().revision),
@@ -48,7 +48,7 @@ fn written(response: &TxnResponse) -> Result<i64, i64> {
 
 fn delete(world: &mut World, key: &str, revision: i64) -> Result<i64, i64> {
     let delete = Request::RequestDeleteRange(DeleteRangeRequest { key: bytes(key), ..Default::default() });
-    written(&commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), delete))
+    write_result(&commit(world, key, CompareTarget::Mod, TargetUnion::ModRevision(revision), delete))
 }
 
 fn page(world: &mut World, from: &str, revision: i64) -> Result<RangeResponse, super::CodeAndText> {
@@ -97,8 +97,8 @@ fn watch_continues_from_the_revision_of_a_list() {
     let responses = send(&mut world, RequestUnion::CreateRequest(create));
     assert!(responses[0].created && responses.len() == 2);
     let event = &responses[1].events[0];
-    let (entry, before) = (event.kv.as_ref().unwrap(), event.prev_kv.as_ref().unwrap());
-    assert_eq!((entry.mod_revision, &before.value[..], before.mod_revision), (5, &b"1"[..], 4));
+    let (entry, previous) = (event.kv.as_ref().unwrap(), event.prev_kv.as_ref().unwrap());
+    assert_eq!((entry.mod_revision, &previous.value[..], previous.mod_revision), (5, &b"1"[..], 4));
     // The API server asks for progress to know that its cache is up to date.
     write(&mut world, "/registry/nodes/n", "1", 0, 0).unwrap();
     let progress = send(&mut world, RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -115,7 +115,7 @@ fn api_servers_take_turns_to_compact() {
         commit(world, "compact_rev_key", CompareTarget::Version, union, Request::RequestPut(put)).succeeded
     };
     assert!(compact(&mut world, 0));
-    assert!(!compact(&mut world, 0), "another one was first");
+    assert!(!compact(&mut world, 0), "another API server came first");
     write(&mut world, "/registry/pods/a", "1", 0, 0).unwrap();
     assert!(compact(&mut world, 1));
     let request = CompactionRequest { revision: 3, physical: false };

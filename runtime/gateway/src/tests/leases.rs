@@ -28,7 +28,7 @@ fn grant_chooses_an_id_and_raises_a_short_ttl() {
     let mut world = World::new();
     let chosen = grant(&mut world, 0, 0).unwrap();
     assert!(chosen.id > 0 && chosen.ttl == 1, "{chosen:?}");
-    assert_eq!(chosen.header.unwrap().revision, 1, "a lease makes no revision");
+    assert_eq!(chosen.header.unwrap().revision, 1, "a grant does not advance the revision");
     assert_eq!(grant(&mut world, 10, 7).unwrap().id, 7);
     assert_eq!(grant(&mut world, 10, 7), failure(Code::FailedPrecondition, "etcdserver: lease already exists"));
     assert_eq!(grant(&mut world, 9_000_000_001, 0), failure(Code::OutOfRange, "etcdserver: too large lease TTL"));
@@ -48,8 +48,8 @@ fn keys_of_a_lease_are_deleted_at_one_revision() {
     world.wait(Span::secs(4));
     assert_eq!(time_to_live(&mut world, 7).ttl, 6);
     world.wait(Span::secs(6));
-    let lost = time_to_live(&mut world, 7);
-    assert_eq!((lost.id, lost.ttl, lost.granted_ttl), (7, -1, 0));
+    let expired = time_to_live(&mut world, 7);
+    assert_eq!((expired.id, expired.ttl, expired.granted_ttl), (7, -1, 0));
     let all = RangeRequest { key: bytes("a"), range_end: bytes("\0"), ..Default::default() };
     let rest = world.range(&all).unwrap();
     assert_eq!((rest.count, rest.header.unwrap().revision), (1, 6));

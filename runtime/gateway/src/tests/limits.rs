@@ -96,11 +96,11 @@ fn ping_flood_meets_backpressure() {
         world.gateway.receive(ConnectionId(9), &PING.repeat(1000));
         world.gateway.turn(world.now, world.member());
         sent += 17_000;
-        assert!(sent < 2 * MIB, "it takes everything");
+        assert!(sent < 2 * MIB, "the gateway never stops accepting input");
     }
     assert!(!world.gateway.take_output(ConnectionId(9)).is_empty());
     world.gateway.turn(world.now, world.member());
-    assert!(world.gateway.takes_input(ConnectionId(9)), "the client has read");
+    assert!(world.gateway.takes_input(ConnectionId(9)), "input resumes once the client has read");
 }
 
 #[test]

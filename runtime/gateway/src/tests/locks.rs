@@ -112,7 +112,7 @@ fn leader_is_observed_until_it_resigns() {
     assert!(leader(&mut world).is_err());
 }
 
-/// Begins a call that has to wait.
+/// Starts a call, and asserts that it is still pending.
 fn queue(world: &mut World, path: &str, request: &impl prost::Message) -> TestCall {
     let mut call = world.open(path, &[]);
     call.send(request);

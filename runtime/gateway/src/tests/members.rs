@@ -1,4 +1,4 @@
-//! The service `Cluster`.
+//! Tests of the `Cluster` service.
 
 use super::{CodeAndText, World, failure};
 use crate::{
@@ -41,7 +41,7 @@ pub(super) fn apply(roster: &mut Roster, change: Change) {
     roster.in_force = InForce { epoch: change.epoch, first: roster.commit_index, draft: change.draft };
 }
 
-/// The id of each member, with a question mark for a learner.
+/// The id of each member, followed by `?` for a learner.
 fn ids(members: &[Member]) -> String {
     members.iter().map(|member| format!("{}{}", member.id, if member.is_learner { "?" } else { "" })).collect()
 }
@@ -56,9 +56,9 @@ fn add(world: &mut World, url: &str, is_learner: bool) -> Result<String, CodeAnd
 fn member_list_has_client_urls() {
     let list = MemberListRequest { linearizable: true };
     let listed: MemberListResponse = World::new().call("/etcdserverpb.Cluster/MemberList", &list).unwrap();
-    let facts: Vec<_> = listed.members.iter().map(|member| (&member.name[..], &member.client_ur_ls)).collect();
-    assert_eq!(facts[0], ("n0", &vec!["http://h0:2379".to_owned()]));
-    assert_eq!(facts[2], ("n2", &vec!["http://h2:2".to_owned()]), "it has only a client address");
+    let names_and_urls: Vec<_> = listed.members.iter().map(|member| (&member.name[..], &member.client_ur_ls)).collect();
+    assert_eq!(names_and_urls[0], ("n0", &vec!["http://h0:2379".to_owned()]));
+    assert_eq!(names_and_urls[2], ("n2", &vec!["http://h2:2".to_owned()]), "it has only a client address");
     assert_eq!(ids(&listed.members), "1234?");
 }
 

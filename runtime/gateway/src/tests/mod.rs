@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Runs all parts until none makes progress.
+    /// Runs the client, the gateway and the fake node until none makes progress.
     fn run(&mut self) {
         loop {
             let _ = self.client.advance();
@@ -179,7 +179,7 @@ impl World {
             | ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }
                 if self.stalled.is_some() =>
             {
-                return self.stalled.as_mut().expect("it is").push((connection, request));
+                return self.stalled.as_mut().expect("requests are stalled").push((connection, request));
             }
             ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } => match self
                 .execute(Access::Write, &payload)
@@ -206,7 +206,7 @@ impl World {
                 None => ClientResponse::Refused { request: key, refusal: Refusal::Expired },
             },
             ClientRequest { tag, body: Body::Unwatch, .. } => {
-                self.watches.remove(&tag).expect("it is open");
+                self.watches.remove(&tag).expect("the watch is open");
                 ClientResponse::Done { tag }
             }
             other => self.administer(other),
@@ -276,7 +276,7 @@ impl World {
     }
 
     fn serve_watches(&mut self) -> bool {
-        let mut is_serving = false;
+        let mut has_sent_events = false;
         for (tag, watch) in &mut self.watches {
             let (from, mut events) = (watch.next, Vec::new());
             watch.next = self.store.events(&watch.payload, from, 1 << 10, &mut events);
@@ -287,10 +287,10 @@ impl World {
                     DIRECT,
                     ClientResponse::Events { tag: *tag, from, next, payload },
                 );
-                is_serving = true;
+                has_sent_events = true;
             }
         }
-        is_serving
+        has_sent_events
     }
 
     /// Opens a call.
@@ -301,12 +301,12 @@ impl World {
 
     /// Makes a call with one request and one reply.
     fn call<R: Message + Default>(&mut self, path: &str, request: &impl Message) -> Result<R, CodeAndText> {
-        let mut client = self.open(path, &[]);
-        client.send(request);
-        client.close();
-        match client.next(self) {
+        let mut call = self.open(path, &[]);
+        call.send(request);
+        call.close();
+        match call.next(self) {
             Some(reply) => Ok(reply),
-            None => Err(client.failure().expect("a call without a reply has failed")),
+            None => Err(call.failure().expect("a call without a reply has failed")),
         }
     }
 
@@ -322,7 +322,7 @@ impl World {
         self.run();
     }
 
-    /// Starts again with a gateway that has these limits.
+    /// Replaces the gateway with a new one that has these limits.
     fn limit(&mut self, limits: Limits) {
         self.gateway = Gateway::new("http", limits, 1);
         self.gateway.connect(CONNECTION);
@@ -375,7 +375,7 @@ impl TestCall {
         }
     }
 
-    /// The result of the call, if it has ended with an error.
+    /// The error of the call, if it has failed.
     fn failure(&self) -> Option<CodeAndText> {
         let error = self.end.clone()?.err()?;
         Some((error.code, error.text))

@@ -36,14 +36,14 @@ fn execute(world: &mut World, transaction: &TxnRequest) -> Result<TxnResponse, C
     world.call("/etcdserverpb.KV/Txn", transaction)
 }
 
-fn then(success: Vec<RequestOp>) -> TxnRequest {
+fn on_success(success: Vec<RequestOp>) -> TxnRequest {
     TxnRequest { success, ..Default::default() }
 }
 
 #[test]
 fn a_transaction_is_one_revision_and_reads_its_own_writes() {
     let mut world = World::new();
-    let response = execute(&mut world, &then(vec![put("a"), get("a"), nested(vec![put("b")], vec![])])).unwrap();
+    let response = execute(&mut world, &on_success(vec![put("a"), get("a"), nested(vec![put("b")], vec![])])).unwrap();
     assert!(response.succeeded);
     assert_eq!(response.header.unwrap().revision, 2);
     let Some(Response::ResponseRange(range)) = &response.responses[1].response else { panic!("{response:?}") };
@@ -51,7 +51,7 @@ fn a_transaction_is_one_revision_and_reads_its_own_writes() {
     let Some(Response::ResponseTxn(inner)) = &response.responses[2].response else { panic!("{response:?}") };
     assert!(matches!(inner.responses[0].response, Some(Response::ResponsePut(_))));
     // Without operations nothing changes.
-    assert_eq!(execute(&mut world, &then(vec![])).unwrap().header.unwrap().revision, 2);
+    assert_eq!(execute(&mut world, &on_success(vec![])).unwrap().header.unwrap().revision, 2);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn nested_compares_see_the_state_before_the_transaction() {
     let mut world = World::new();
     let absent = Compare { key: bytes("a"), ..Default::default() };
     let inner = TxnRequest { compare: vec![absent], success: vec![put("b")], failure: vec![] };
-    let response = execute(&mut world, &then(vec![put("a"), op(Request::RequestTxn(inner))])).unwrap();
+    let response = execute(&mut world, &on_success(vec![put("a"), op(Request::RequestTxn(inner))])).unwrap();
     let Some(Response::ResponseTxn(inner)) = &response.responses[1].response else { panic!("{response:?}") };
     assert!(inner.succeeded);
 }
@@ -101,38 +101,38 @@ fn duplicate_key_in_a_branch_is_refused() {
         vec![nested(vec![delete("a", "")], vec![]), put("a")],
     ] {
         // The transaction is refused even if the invalid branch would not be executed.
-        let never = Compare { key: bytes("a"), target: CompareTarget::Value as i32, ..Default::default() };
-        let transaction = TxnRequest { compare: vec![never], success: refused, failure: vec![] };
+        let never_true = Compare { key: bytes("a"), target: CompareTarget::Value as i32, ..Default::default() };
+        let transaction = TxnRequest { compare: vec![never_true], success: refused, failure: vec![] };
         assert_eq!(execute(&mut world, &transaction), duplicate, "{transaction:?}");
     }
     let branches = TxnRequest { success: vec![put("a")], failure: vec![put("a")], ..Default::default() };
     assert!(execute(&mut world, &branches).is_ok());
-    assert!(execute(&mut world, &then(vec![nested(vec![put("a")], vec![put("a")]), delete("b", "c")])).is_ok());
+    assert!(execute(&mut world, &on_success(vec![nested(vec![put("a")], vec![put("a")]), delete("b", "c")])).is_ok());
 }
 
 #[test]
 fn invalid_transactions_have_the_errors_of_etcd() {
     let mut world = World::new();
-    let many = |count| then((0..count).map(|number| put(&format!("{number}"))).collect());
+    let many = |count| on_success((0..count).map(|number| put(&format!("{number}"))).collect());
     assert!(execute(&mut world, &many(128)).is_ok());
     let too_many = failure(Code::InvalidArgument, "etcdserver: too many operations in txn request");
     assert_eq!(execute(&mut world, &many(129)), too_many);
-    let nested_too_many = then(vec![op(Request::RequestTxn(many(128)))]);
+    let nested_too_many = on_success(vec![op(Request::RequestTxn(many(128)))]);
     assert_eq!(execute(&mut world, &nested_too_many), too_many);
     // Each list is within its limit, but the total is limited too. With 12 operations in the last list, the total is
     // exactly at the limit.
-    let lists = |lists: usize, last: usize| {
+    let lists = |full_lists: usize, last_length: usize| {
         let list = |number, length| nested((0..length).map(|key| put(&format!("{number}/{key}"))).collect(), vec![]);
-        then((0..lists).map(|number| list(number, 100)).chain([list(lists, last)]).collect())
+        on_success((0..full_lists).map(|number| list(number, 100)).chain([list(full_lists, last_length)]).collect())
     };
     assert_eq!(execute(&mut world, &lists(10, 13)), too_many);
     assert!(execute(&mut world, &lists(10, 12)).is_ok());
     let no_key = failure(Code::InvalidArgument, "etcdserver: key is not provided");
-    assert_eq!(execute(&mut world, &then(vec![get("")])), no_key);
-    assert_eq!(execute(&mut world, &then(vec![delete("", "b")])), no_key);
+    assert_eq!(execute(&mut world, &on_success(vec![get("")])), no_key);
+    assert_eq!(execute(&mut world, &on_success(vec![delete("", "b")])), no_key);
     let compare = vec![Compare::default()];
     assert_eq!(execute(&mut world, &TxnRequest { compare, ..Default::default() }), no_key);
-    let empty = then(vec![RequestOp { request: None }]);
+    let empty = on_success(vec![RequestOp { request: None }]);
     assert_eq!(execute(&mut world, &empty), failure(Code::InvalidArgument, "etcdserver: key not found"));
 }
 
@@ -144,7 +144,7 @@ fn read_only_transaction_returns_complete_ranges() {
         let (key, range_end) = (bytes("0"), bytes("\0"));
         op(Request::RequestRange(RangeRequest { key, range_end, ..Default::default() }))
     };
-    let response = execute(&mut world, &then(vec![all(), nested(vec![get("1"), all()], vec![])])).unwrap();
+    let response = execute(&mut world, &on_success(vec![all(), nested(vec![get("1"), all()], vec![])])).unwrap();
     let length = |response: &Option<Response>| match response {
         Some(Response::ResponseRange(range)) => range.kvs.len(),
         other => panic!("{other:?}"),
@@ -157,7 +157,7 @@ fn read_only_transaction_returns_complete_ranges() {
 #[test]
 fn reads_before_the_first_write_have_the_previous_revision() {
     let mut world = World::new();
-    let response = execute(&mut world, &then(vec![get("a"), delete("x", ""), put("a"), get("a")])).unwrap();
+    let response = execute(&mut world, &on_success(vec![get("a"), delete("x", ""), put("a"), get("a")])).unwrap();
     let header = |operation: ResponseOp| match operation.response.unwrap() {
         Response::ResponseRange(range) => range.header,
         Response::ResponsePut(put) => put.header,
@@ -172,7 +172,7 @@ fn reads_before_the_first_write_have_the_previous_revision() {
 fn put_may_follow_an_open_ended_delete() {
     let mut world = World::new();
     world.put("b", "old");
-    assert!(execute(&mut world, &then(vec![delete("a", "\0"), put("b")])).is_ok());
+    assert!(execute(&mut world, &on_success(vec![delete("a", "\0"), put("b")])).is_ok());
     let (value, metadata) = world.store.get(b"b").unwrap();
     assert_eq!((value, metadata.version, metadata.created.0), (&b"v"[..], 1, 3));
 }

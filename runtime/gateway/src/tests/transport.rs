@@ -136,7 +136,7 @@ fn unsupported_methods_return_errors() {
         (Code::FailedPrecondition, "etcdserver: authentication is not enabled".to_owned())
     );
     assert_eq!(call("/etcdserverpb.KV/Unheard").0, Code::Unimplemented);
-    assert!(world.call::<()>("/etcdserverpb.Auth/AuthDisable", &()).is_ok(), "it is off already");
+    assert!(world.call::<()>("/etcdserverpb.Auth/AuthDisable", &()).is_ok(), "authentication is already disabled");
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn the_hash_of_a_revision_does_not_change_with_later_writes() {
         let response = world.call("/etcdserverpb.Maintenance/HashKV", &HashKvRequest { revision });
         response.map(|response: HashKvResponse| (response.hash, response.hash_revision)).unwrap()
     };
-    assert_ne!(hash(&mut world, 1).0, 0, "clients take 0 for a missing hash");
+    assert_ne!(hash(&mut world, 1).0, 0, "clients treat 0 as a missing hash");
     let before = hash(&mut world, 0);
     world.put("a", "2");
     assert_eq!((hash(&mut world, 2), before.1), (before, 2));
@@ -177,23 +177,23 @@ fn a_snapshot_ends_with_its_checksum() {
 #[test]
 fn idle_connection_times_out() {
     let mut world = World::new();
-    let idle_until = |world: &World| world.gateway.deadline_of(CONNECTION);
+    let idle_deadline = |world: &World| world.gateway.deadline_of(CONNECTION);
     world.put("a", "1");
-    assert_eq!(idle_until(&world), Some(world.now + Span::secs(300)), "there is no call");
+    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "there is no call");
     let mut watch = world.open("/etcdserverpb.Watch/Watch", &[]);
     let create = WatchCreateRequest { key: bytes("a"), ..Default::default() };
     watch.send(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     assert!(watch.next::<WatchResponse>(&mut world).unwrap().created);
-    assert_eq!(idle_until(&world), None, "a watch waits for events");
+    assert_eq!(idle_deadline(&world), None, "a watch waits for events");
     world.wait(Span::secs(600));
-    let mut half = world.open("/etcdserverpb.KV/Range", &[]);
-    half.send_bytes(vec![0, 0, 0, 0, 9, 1]);
+    let mut incomplete_call = world.open("/etcdserverpb.KV/Range", &[]);
+    incomplete_call.send_bytes(vec![0, 0, 0, 0, 9, 1]);
     world.run();
-    assert_eq!(idle_until(&world), Some(world.now + Span::secs(300)), "a request is incomplete");
+    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(300)), "a request is incomplete");
     // The client gets `GOAWAY` before the connection is closed.
     world.wait(Span::secs(300));
     assert!(world.gateway.retire(world.now, CONNECTION));
-    assert_eq!(idle_until(&world), Some(world.now + Span::secs(10)));
+    assert_eq!(idle_deadline(&world), Some(world.now + Span::secs(10)));
     assert!(!world.gateway.retire(world.now, CONNECTION));
     world.gateway.turn(world.now, world.member());
     const GOAWAY: u8 = 7;
@@ -259,7 +259,7 @@ fn bad_compressed_messages_are_refused() {
     let mut world = World::new();
     let mut damaged = gzipped(b"\x0a\x01a");
     *damaged.last_mut().unwrap() ^= 1;
-    for (encoding, message, code, words) in [
+    for (encoding, message, code, expected_text) in [
         ("gzip", gzipped(&vec![0; (2 << 20) + 1]), Code::ResourceExhausted, "after decompression larger than max"),
         ("gzip", damaged, Code::Internal, "failed to decompress"),
         ("gzip", gzipped(b"")[..9].to_vec(), Code::Internal, "ends within a message"),
@@ -270,7 +270,7 @@ fn bad_compressed_messages_are_refused() {
         call.close();
         assert_eq!(call.next::<PutResponse>(&mut world), None);
         let failure = call.failure().unwrap();
-        assert!(failure.0 == code && failure.1.contains(words), "{failure:?}");
+        assert!(failure.0 == code && failure.1.contains(expected_text), "{failure:?}");
     }
     assert_eq!(world.put("a", "1"), 2);
 }

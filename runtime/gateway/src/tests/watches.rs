@@ -33,12 +33,12 @@ fn ask_for_progress(stream: &mut TestCall) {
     stream.send(&WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) });
 }
 
-/// A short description of each response so far.
+/// Consumes the responses received so far, and returns a summary of each.
 fn responses(stream: &mut TestCall, world: &mut World) -> Vec<String> {
-    std::iter::from_fn(|| stream.next::<WatchResponse>(world)).map(|response| short(&response)).collect()
+    std::iter::from_fn(|| stream.next::<WatchResponse>(world)).map(|response| summarize(&response)).collect()
 }
 
-fn short(response: &WatchResponse) -> String {
+fn summarize(response: &WatchResponse) -> String {
     let mut text = format!("{}", response.watch_id);
     for (flag, name) in [(response.created, " created"), (response.canceled, " canceled"), (response.fragment, " part")]
     {
@@ -49,8 +49,8 @@ fn short(response: &WatchResponse) -> String {
     }
     for event in &response.events {
         let (sign, pair) = (if event.r#type() == EventType::Put { "+" } else { "-" }, event.kv.as_ref().unwrap());
-        let before = event.prev_kv.as_ref().map_or("", |before| str::from_utf8(&before.value).unwrap());
-        text += &format!(" {sign}{}@{}{before}", str::from_utf8(&pair.key).unwrap(), pair.mod_revision);
+        let old_value = event.prev_kv.as_ref().map_or("", |prev_kv| str::from_utf8(&prev_kv.value).unwrap());
+        text += &format!(" {sign}{}@{}{old_value}", str::from_utf8(&pair.key).unwrap(), pair.mod_revision);
         assert!(event.r#type() == EventType::Put || (pair.version, pair.create_revision) == (0, 0));
     }
     format!("{text} r{}", response.header.unwrap().revision)
@@ -282,9 +282,9 @@ fn prev_kv_is_complete_or_the_watch_is_canceled() {
         let delete = DeleteRangeRequest { key: bytes("0"), range_end: bytes("\0"), prev_kv: false };
         assert!(world.call::<DeleteRangeResponse>("/etcdserverpb.KV/DeleteRange", &delete).is_ok());
         let response: WatchResponse = stream.next(&mut world).unwrap();
-        let whole = response.events.iter().filter(|event| event.prev_kv.is_some()).count();
+        let with_prev_kv = response.events.iter().filter(|event| event.prev_kv.is_some()).count();
         let reason = "the events of revision 14 have more than 4 MiB; watch it without prev_kv";
         let expected = if is_served { (12, false, "") } else { (0, true, reason) };
-        assert_eq!((whole, response.canceled, &*response.cancel_reason), expected);
+        assert_eq!((with_prev_kv, response.canceled, &*response.cancel_reason), expected);
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// alternative names.
 const VERSION: u8 = 0xa0;
 const EXTENSIONS: u8 = 0xa3;
-const NAMES: [u8; 2] = [0x82, 0x87];
+const NAME_TAGS: [u8; 2] = [0x82, 0x87];
 /// Encoded object identifiers of extensions.
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
@@ -76,14 +76,14 @@ fn fields(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
 }
 
 /// The content of a bit string of whole bytes.
-fn bits(element: Element<'_>) -> Option<Vec<u8>> {
+fn bit_string_bytes(element: Element<'_>) -> Option<Vec<u8>> {
     element.content.strip_prefix(&[0]).map(<[u8]>::to_vec)
 }
 
-fn seconds(time: Element<'_>) -> Option<u64> {
-    let short = UtcTime::from_der(time.whole).map(|time| time.to_unix_duration());
-    let long = |_| GeneralizedTime::from_der(time.whole).map(|time| time.to_unix_duration());
-    Some(short.or_else(long).ok()?.as_secs())
+fn unix_seconds(time: Element<'_>) -> Option<u64> {
+    let utc = UtcTime::from_der(time.whole).map(|time| time.to_unix_duration());
+    let generalized = |_| GeneralizedTime::from_der(time.whole).map(|time| time.to_unix_duration());
+    Some(utc.or_else(generalized).ok()?.as_secs())
 }
 
 /// Formats a Unix time as a date and time in UTC.
@@ -112,14 +112,14 @@ impl Certificate {
             is_version_1,
             issuer: issuer.content.to_vec(),
             subject: subject.content.to_vec(),
-            not_before: seconds(not_before)?,
-            not_after: seconds(not_after)?,
+            not_before: unix_seconds(not_before)?,
+            not_after: unix_seconds(not_after)?,
             key_info: key_info.whole.to_vec(),
             key_algorithm: key_algorithm.content.to_vec(),
-            key: bits(key)?,
+            key: bit_string_bytes(key)?,
             signed: signed.whole.to_vec(),
             signature_algorithm: algorithm.content.to_vec(),
-            signature: bits(signature)?,
+            signature: bit_string_bytes(signature)?,
             ..Self::default()
         };
         if let Some(extensions) = rest.iter().find(|field| field.whole[0] == EXTENSIONS) {
@@ -134,7 +134,7 @@ impl Certificate {
     fn read_extension(&mut self, id: &[u8], value: &[u8]) -> Option<()> {
         match id {
             SUBJECT_ALT_NAME => {
-                let names = fields(value)?.into_iter().filter(|name| NAMES.contains(&name.whole[0]));
+                let names = fields(value)?.into_iter().filter(|name| NAME_TAGS.contains(&name.whole[0]));
                 self.names = names.map(|name| name.whole.to_vec()).collect();
             }
             BASIC_CONSTRAINTS => self.is_ca = fields(value)?.first().is_some_and(|flag| flag.whole == TRUE),
@@ -174,21 +174,21 @@ impl Certificate {
         (now > self.not_after).then(|| format!("has expired at {}", date(self.not_after)))
     }
 
-    /// Whether `signature` verifies with the key of this certificate, by one of the `algorithms`.
+    /// Whether `signature` verifies with the key of this certificate, using one of the `algorithms`.
     pub fn has_signed(
         &self,
         message: &[u8],
         signature: &[u8],
         algorithms: impl IntoIterator<Item = &'static dyn SignatureVerificationAlgorithm>,
     ) -> bool {
-        let mut fitting =
+        let mut matching =
             algorithms.into_iter().filter(|algorithm| *algorithm.public_key_alg_id() == self.key_algorithm);
-        fitting.any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
+        matching.any(|algorithm| algorithm.verify_signature(&self.key, message, signature).is_ok())
     }
 
     /// Whether `issuer` has signed this certificate with one of the `algorithms`.
     pub fn is_signed_by(&self, issuer: &Self, algorithms: &[&'static dyn SignatureVerificationAlgorithm]) -> bool {
-        let named = algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == self.signature_algorithm);
-        self.issuer == issuer.subject && issuer.has_signed(&self.signed, &self.signature, named.copied())
+        let matching = algorithms.iter().filter(|algorithm| *algorithm.signature_alg_id() == self.signature_algorithm);
+        self.issuer == issuer.subject && issuer.has_signed(&self.signed, &self.signature, matching.copied())
     }
 }

@@ -35,14 +35,14 @@ use verify::Verifier;
 
 /// Maximum size of a file in bytes: twenty times the size of the bundle of all public certificate authorities.
 const FILE_MAX: u64 = 4 << 20;
-/// Advice for a key or certificate that cannot be used, with an `openssl` command. The next constant is the extra
-/// option for a server certificate.
+/// Advice for a key or certificate that cannot be used, with an `openssl` command that issues a valid one.
 const HOW_TO_ISSUE: &str = "This makes a good one: openssl req -x509 -CA ca.crt -CAkey ca.key -newkey ec -pkeyopt \
     ec_paramgen_curve:P-256 -nodes -keyout new.key -out new.crt -subj /CN=NAME -days 365 \
     -addext basicConstraints=CA:false";
+/// The option to append to [`HOW_TO_ISSUE`] for a server certificate.
 const WITH_NAME: &str = " -addext subjectAltName=IP:ADDRESS";
 
-/// The files of a member that speaks TLS. All have the format PEM.
+/// The TLS files of a member, all in PEM format.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
     /// The certificate of this member for clients of etcd, in the format PEM, followed by those of intermediate
@@ -112,14 +112,18 @@ impl TlsFiles {
 
 /// The configuration of a client that speaks the protocol `alpn`. It takes the same files as `etcdctl`: the
 /// certificate of the trusted authority, and the client's own certificate with its private key.
-pub fn client_config(authority: &Path, own: Option<(&Path, &Path)>, alpn: &[u8]) -> Result<ClientConfig, TlsFileError> {
+pub fn client_config(
+    authority: &Path,
+    certificate_and_key: Option<(&Path, &Path)>,
+    alpn: &[u8],
+) -> Result<ClientConfig, TlsFileError> {
     let config = ClientConfig::builder_with_provider(provider());
     let config = config.with_safe_default_protocol_versions().expect("`ring` supports them");
     let trusted = certificates(authority, &read(authority)?)?;
     let standard = WebPkiServerVerifier::builder_with_provider(roots(authority, &trusted)?, provider()).build();
     let standard: Arc<dyn ServerCertVerifier> = standard.map_err(|error| file_error(authority, error.to_string()))?;
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted }));
-    let mut config = match own {
+    let mut config = match certificate_and_key {
         Some((certificate, key)) => {
             let chain = certificates(certificate, &read(certificate)?)?;
             config.with_client_cert_resolver(identity((certificate, &chain), (key, &read(key)?))?)

@@ -29,17 +29,17 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[expect(deprecated, reason = "the provider with post-quantum algorithms takes far longer to compile")]
     let mut provider = ring::default_provider();
     let WebPkiSupportedAlgorithms { all, mapping } = provider.signature_verification_algorithms;
-    let with = |known: Algorithms, more: &[&'static dyn SignatureVerificationAlgorithm]| -> Algorithms {
+    let extend = |known: Algorithms, more: &[&'static dyn SignatureVerificationAlgorithm]| -> Algorithms {
         [known, more].concat().leak()
     };
-    // In TLS 1.2 a scheme names only the hash, and the key may be on any curve. TLS 1.3 uses the first algorithm.
+    // In TLS 1.2 a scheme specifies only the hash, and the key may be on any curve. TLS 1.3 uses the first algorithm.
     let mapping = mapping.iter().map(|(scheme, known)| match scheme {
-        SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, with(known, &[&SHA256])),
-        SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, with(known, &[&SHA384])),
+        SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, extend(known, &[&SHA256])),
+        SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, extend(known, &[&SHA384])),
         _ => (*scheme, *known),
     });
-    let mapping = mapping.chain([(SignatureScheme::ECDSA_NISTP521_SHA512, with(&[], &[&SHA512]))]);
-    let (all, mapping) = (with(all, &[&SHA256, &SHA384, &SHA512]), mapping.collect::<Vec<_>>().leak());
+    let mapping = mapping.chain([(SignatureScheme::ECDSA_NISTP521_SHA512, extend(&[], &[&SHA512]))]);
+    let (all, mapping) = (extend(all, &[&SHA256, &SHA384, &SHA512]), mapping.collect::<Vec<_>>().leak());
     provider.signature_verification_algorithms = WebPkiSupportedAlgorithms { all, mapping };
     Arc::new(provider)
 });
@@ -50,13 +50,13 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 
 /// Loads a private key. Returns `None` if the key is damaged, or of an unsupported kind.
 pub(super) fn signing_key(key: PrivateKeyDer<'static>) -> Option<Arc<dyn SigningKey>> {
-    let on_p521 = match &key {
+    let p521_key = match &key {
         PrivateKeyDer::Pkcs8(key) => SecretKey::from_pkcs8_der(key.secret_pkcs8_der()).ok(),
         PrivateKeyDer::Sec1(key) => SecretKey::from_sec1_der(key.secret_sec1_der()).ok(),
         _ => None,
     };
-    let known = PROVIDER.key_provider.load_private_key(key).ok();
-    known.or_else(|| Some(Arc::new(P521Key(on_p521?))))
+    let ring_key = PROVIDER.key_provider.load_private_key(key).ok();
+    ring_key.or_else(|| Some(Arc::new(P521Key(p521_key?))))
 }
 
 /// Verifies signatures with one hash function.

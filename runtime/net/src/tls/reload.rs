@@ -1,7 +1,7 @@
 //! Reloads the certificates without a restart. A background thread polls the files, because a slow disk must not block
 //! the event loop. New sessions use the new files, and existing sessions continue.
 //!
-//! New files are used only if they have no [defect](Defect) that the current files do not have. At startup there is no
+//! New files are used only if they introduce no new [defect](Defect). At startup there is no
 //! fallback, so a defect is only a warning: the member is still needed for the quorum.
 
 use super::{
@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-/// Poll interval of the files. A change counts only when two reads agree, so that half-written files are ignored.
+/// Poll interval of the files. A change applies only once two reads agree, so half-written files are ignored.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of a member's certificates.
@@ -76,14 +76,14 @@ impl Certificates {
     /// Reads the files, and starts the thread that reads them again. `address` is the address at which clients reach
     /// this member.
     pub fn watch(files: TlsFiles, address: Option<&str>) -> Result<Self, TlsFileError> {
-        let unix = || unix_ns() / 1_000_000_000;
+        let unix_now = || unix_ns() / 1_000_000_000;
         let (needs_client_certificates, certificate) = (files.client_ca.is_some(), files.certificate.clone());
-        let mut reloader = Reloader::new(files, address, unix())?;
-        let (shared, (_stop, ended)) = (reloader.shared.clone(), channel());
+        let mut reloader = Reloader::new(files, address, unix_now())?;
+        let (shared, (_stop, stop_signal)) = (reloader.shared.clone(), channel());
         let watch = move || {
             let mut clock = Clock::default();
-            while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                reloader.refresh(clock.now(), unix());
+            while stop_signal.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                reloader.refresh(clock.now(), unix_now());
             }
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
@@ -120,7 +120,7 @@ enum Defect {
 
 pub(super) struct Reloader {
     files: TlsFiles,
-    /// The host by which clients know this member.
+    /// The host name or IP address that clients use for this member.
     host: Option<ServerName<'static>>,
     in_use: Contents,
     loaded: LoadedFiles,
@@ -196,26 +196,26 @@ impl Reloader {
 
     /// Shares the files in use, and their state, with the event loop.
     fn publish(&self, unix: u64) {
-        let (defects, first) = (self.defects(&self.loaded, unix), self.loaded.first_to_expire());
+        let (defects, first_to_expire) = (self.defects(&self.loaded, unix), self.loaded.first_to_expire());
         let defect = [Defect::Name, Defect::NoAuthority].iter().find_map(|defect| defects.get(defect));
         let Shared { config, status } = &mut *lock(&self.shared);
         *config = self.loaded.config.clone();
-        (status.valid_from, status.expires) = (first.not_before, first.not_after);
+        (status.valid_from, status.expires) = (first_to_expire.not_before, first_to_expire.not_after);
         status.is_for_servers = !defects.contains_key(&Defect::Usage);
         status.defect = defect.map(TlsFileError::to_string);
     }
 
-    /// Refuses new files that are worse than those in use.
+    /// Rejects new files that are worse than those in use.
     fn check_renewal(&self, new: &LoadedFiles, unix: u64) -> Result<(), TlsFileError> {
-        let known = self.defects(&self.loaded, unix);
+        let old_defects = self.defects(&self.loaded, unix);
         if let Some((_, file_error)) =
-            self.defects(new, unix).into_iter().find(|(defect, _)| !known.contains_key(defect))
+            self.defects(new, unix).into_iter().find(|(defect, _)| !old_defects.contains_key(defect))
         {
             return Err(file_error);
         }
         let refuse = |why: &str| Err(file_error(&self.files.certificate, why.to_owned()));
         let (old_names, new_names) = (&self.loaded.chain[0].names, &new.chain[0].names);
-        if !self.names_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
+        if !self.covers_host(&new.chain[0]) && !old_names.is_empty() && !old_names.iter().any(|n| new_names.contains(n))
         {
             return refuse("has none of the names of the certificate in use. If that is meant, restart the member");
         }
@@ -226,27 +226,27 @@ impl Reloader {
         Ok(())
     }
 
-    fn names_host(&self, certificate: &Certificate) -> bool {
+    fn covers_host(&self, certificate: &Certificate) -> bool {
         let der = CertificateDer::from(&certificate.der[..]);
-        let both = ParsedCertificate::try_from(&der).ok().zip(self.host.as_ref());
-        both.is_some_and(|(parsed, host)| verify_server_name(&parsed, host).is_ok())
+        let parsed_and_host = ParsedCertificate::try_from(&der).ok().zip(self.host.as_ref());
+        parsed_and_host.is_some_and(|(parsed, host)| verify_server_name(&parsed, host).is_ok())
     }
 
     fn defects(&self, loaded: &LoadedFiles, unix: u64) -> BTreeMap<Defect, TlsFileError> {
-        let (own, path) = (&loaded.chain[0], loaded.path());
+        let (leaf, path) = (&loaded.chain[0], loaded.path());
         let intermediate = path[1..].iter().find_map(|intermediate| intermediate.invalid_at(unix));
-        let host = self.host.as_ref().filter(|_| !self.names_host(own));
-        let of_certificate = [
-            (Defect::Dates, own.invalid_at(unix)),
+        let host = self.host.as_ref().filter(|_| !self.covers_host(leaf));
+        let certificate_defects = [
+            (Defect::Dates, leaf.invalid_at(unix)),
             (Defect::IntermediateDates, intermediate.map(|why| format!("has an intermediate certificate that {why}"))),
-            (Defect::Usage, (!own.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
+            (Defect::Usage, (!leaf.allows(SERVER_AUTH)).then(|| "lacks the extended key usage serverAuth".to_owned())),
             (Defect::Name, host.map(|host| format!("does not name {}, this member's address", host.to_str()))),
         ];
-        let found = of_certificate
+        let found = certificate_defects
             .into_iter()
             .filter_map(|(defect, why)| Some((defect, file_error(&self.files.certificate, why?))));
         let mut defects: BTreeMap<_, _> = found.collect();
-        let is_usable = |one: &Certificate| (one.is_ca || one.is_self_issued()) && one.invalid_at(unix).is_none();
+        let is_usable = |cert: &Certificate| (cert.is_ca || cert.is_self_issued()) && cert.invalid_at(unix).is_none();
         if let Some(path) = self.files.client_ca.as_ref().filter(|_| !loaded.authorities.iter().any(is_usable)) {
             let why = "has no certificate of an authority that is valid now".to_owned();
             defects.insert(Defect::NoAuthority, file_error(path, why));
@@ -270,17 +270,17 @@ impl LoadedFiles {
     /// The member's certificate and the intermediate certificates that lead to the root. Clients ignore a root that is
     /// sent to them.
     fn path(&self) -> Vec<&Certificate> {
-        let issuer = |below: &&Certificate| {
-            self.chain[1..].iter().find(|above| above.subject == below.issuer && !above.is_self_issued())
+        let issuer = |child: &&Certificate| {
+            self.chain[1..].iter().find(|parent| parent.subject == child.issuer && !parent.is_self_issued())
         };
         std::iter::successors(self.chain.first(), issuer).take(self.chain.len()).collect()
     }
 
     fn first_to_expire(&self) -> &Certificate {
-        self.path().into_iter().min_by_key(|one| one.not_after).expect("a path has the certificate itself")
+        self.path().into_iter().min_by_key(|cert| cert.not_after).expect("a path has the certificate itself")
     }
 
     fn trusts_own_issuer(&self) -> bool {
-        self.path().iter().any(|one| self.authorities.iter().any(|authority| authority.subject == one.issuer))
+        self.path().iter().any(|cert| self.authorities.iter().any(|authority| authority.subject == cert.issuer))
     }
 }

@@ -11,7 +11,7 @@ use std::{
 #[derive(Debug)]
 pub struct Session {
     connection: Connection,
-    /// Plain text that is not encrypted yet. Small messages gather here and share one record.
+    /// Plaintext that is not encrypted yet. Small messages gather here and share one record.
     unsent: Vec<u8>,
     /// The other side has sent something, so it is not a probe that only opens the port.
     has_begun: bool,
@@ -53,8 +53,8 @@ impl Session {
         has_failed.then(|| self.failure.take().unwrap_or_else(|| why.to_owned()))
     }
 
-    /// Decrypts received bytes, and gives them to `take`. After an error, the output has an alert for the other side.
-    pub(crate) fn receive(&mut self, mut bytes: &[u8], mut take: impl FnMut(&[u8])) -> Result<(), String> {
+    /// Decrypts received bytes, and passes them to `consume`. After an error, the output has an alert for the peer.
+    pub(crate) fn receive(&mut self, mut bytes: &[u8], mut consume: impl FnMut(&[u8])) -> Result<(), String> {
         self.has_begun = true;
         while !bytes.is_empty() {
             // `rustls` reads nothing after the other side has closed the session.
@@ -67,24 +67,24 @@ impl Session {
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
                 let length = plain.len();
-                take(plain);
+                consume(plain);
                 reader.consume(length);
             }
         }
         Ok(())
     }
 
-    /// Queues plain text for [`Session::take_output`].
+    /// Queues plaintext for [`Session::take_output`].
     pub(crate) fn send(&mut self, plain: &[u8]) {
         self.unsent.extend_from_slice(plain);
     }
 
-    /// Bytes of queued plain text.
+    /// Bytes of queued plaintext.
     pub(crate) fn unsent(&self) -> usize {
         self.unsent.len()
     }
 
-    /// Tells the other side that nothing follows the queued text.
+    /// Tells the other side that no data follows the queued plaintext.
     pub(crate) fn close(&mut self) {
         self.encrypt();
         self.connection.send_close_notify();
@@ -100,7 +100,7 @@ impl Session {
         output
     }
 
-    /// Encrypts the queued plain text. During the handshake the text stays in `unsent`, so that it still counts as
+    /// Encrypts the queued plaintext. During the handshake the text stays in `unsent`, so that it still counts as
     /// queued.
     fn encrypt(&mut self) {
         if !self.connection.is_handshaking() {

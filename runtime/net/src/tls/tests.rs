@@ -17,7 +17,7 @@ struct Fixture {
     files: TlsFiles,
 }
 
-fn of_authority(name: &str) -> CertificateParams {
+fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.distinguished_name.push(DnType::CommonName, name);
@@ -26,7 +26,7 @@ fn of_authority(name: &str) -> CertificateParams {
 
 impl Fixture {
     fn new() -> Self {
-        let authority = CertifiedIssuer::self_signed(of_authority("authority"), KeyPair::generate().unwrap()).unwrap();
+        let authority = CertifiedIssuer::self_signed(ca_params("authority"), KeyPair::generate().unwrap()).unwrap();
         let root = tempfile::tempdir().unwrap();
         let path = |name| root.path().join(name);
         let files = TlsFiles { certificate: path("cert"), key: path("key"), client_ca: Some(path("ca")) };
@@ -59,9 +59,9 @@ impl Fixture {
         ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
     }
 
-    /// Connects to a member with these certificates. Returns the client and the plain text that the member received.
-    fn handshake(&self, to: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
-        let (mut client, mut session) = (self.client(has_certificate), to.session().unwrap());
+    /// Connects to a member with these certificates. Returns the client and the plaintext that the member received.
+    fn handshake(&self, server: &Certificates, has_certificate: bool) -> Result<(ClientConnection, Vec<u8>), String> {
+        let (mut client, mut session) = (self.client(has_certificate), server.session().unwrap());
         client.writer().write_all(b"hello").unwrap();
         let mut arrived = Vec::new();
         while client.wants_write() {
@@ -96,12 +96,12 @@ fn pipes_speak_tls_as_client_and_as_server() {
     for (index, pipe) in pipes.iter_mut().enumerate() {
         pipe.register(poll.registry(), Token(index)).unwrap();
         pipe.push(Encoded::Piece(&text));
-        assert_eq!(pipe.queued(), text.len(), "text that waits for the handshake counts");
+        assert_eq!(pipe.queued(), text.len(), "data that waits for the handshake counts as queued");
     }
     let mut received = [Vec::new(), Vec::new()];
     while received.iter().any(|received| *received != text) {
         poll.poll(&mut events, Some(Duration::from_secs(60))).unwrap();
-        assert!(!events.is_empty(), "nothing moves");
+        assert!(!events.is_empty(), "the transfer has stalled");
         events.iter().for_each(|event| pipes[event.token().0].ready(event));
         for (pipe, received) in pipes.iter_mut().zip(&mut received) {
             let take = |bytes: &[u8]| received.write_all(bytes).map_err(crate::PipeError::Io);
@@ -157,42 +157,42 @@ fn renewed_files_are_used_when_they_have_stopped_changing() {
 
 #[test]
 fn bad_files_do_not_replace_good_ones() {
-    fn authorities(fixture: &Fixture, text: impl AsRef<[u8]>) {
+    fn write_ca(fixture: &Fixture, text: impl AsRef<[u8]>) {
         fs::write(fixture.files.client_ca.as_ref().unwrap(), text).unwrap();
     }
     fn expired_authority(fixture: &Fixture) {
-        let mut params = of_authority("old");
+        let mut params = ca_params("old");
         params.not_after = date_time_ymd(2020, 1, 1);
-        authorities(fixture, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
+        write_ca(fixture, params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
     }
     type Change = fn(&Fixture);
     let cases: [(Change, &str); 11] = [
         (
-            |b| b.renew(|params| params.not_after = date_time_ymd(2020, 1, 1)),
+            |f| f.renew(|params| params.not_after = date_time_ymd(2020, 1, 1)),
             "cert: has expired at 2020-01-01T00:00:00Z",
         ),
-        (|b| b.renew(|params| params.not_before = date_time_ymd(2040, 1, 1)), "cert: is not valid before 2040-01-01"),
-        (|b| b.renew(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]), "serverAuth"),
-        (|b| b.renew(|params| params.subject_alt_names.clear()), "cert: does not name localhost"),
-        (|b| fs::write(&b.files.key, KeyPair::generate().unwrap().serialize_pem()).unwrap(), "key: does not fit"),
-        (|b| fs::remove_file(&b.files.key).unwrap(), "key: cannot be read"),
-        (|b| fs::write(&b.files.certificate, &b.authority.pem()[..200]).unwrap(), "cert: has a damaged certificate"),
-        (|b| authorities(b, ""), "ca: has no certificate in"),
-        (|b| authorities(b, b.authority.pem() + &b.authority.pem()[..200]), "ca: has a damaged certificate"),
-        (|b| authorities(b, fs::read(&b.files.certificate).unwrap()), "ca: has no certificate of an authority"),
+        (|f| f.renew(|params| params.not_before = date_time_ymd(2040, 1, 1)), "cert: is not valid before 2040-01-01"),
+        (|f| f.renew(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth]), "serverAuth"),
+        (|f| f.renew(|params| params.subject_alt_names.clear()), "cert: does not name localhost"),
+        (|f| fs::write(&f.files.key, KeyPair::generate().unwrap().serialize_pem()).unwrap(), "key: does not fit"),
+        (|f| fs::remove_file(&f.files.key).unwrap(), "key: cannot be read"),
+        (|f| fs::write(&f.files.certificate, &f.authority.pem()[..200]).unwrap(), "cert: has a damaged certificate"),
+        (|f| write_ca(f, ""), "ca: has no certificate in"),
+        (|f| write_ca(f, f.authority.pem() + &f.authority.pem()[..200]), "ca: has a damaged certificate"),
+        (|f| write_ca(f, fs::read(&f.files.certificate).unwrap()), "ca: has no certificate of an authority"),
         (expired_authority, "ca: has no certificate of an authority"),
     ];
-    for (change, words) in cases {
+    for (change, expected) in cases {
         let fixture = Fixture::new();
         let mut reloader = reloader(&fixture);
         let expires = reloader.status().expires;
         change(&fixture);
         let status = settle(&mut reloader, NOW);
-        assert!(status.reload_error.as_ref().is_some_and(|error| error.contains(words)), "{words}: {status:?}");
+        assert!(status.reload_error.as_ref().is_some_and(|error| error.contains(expected)), "{expected}: {status:?}");
         assert_eq!((status.expires, status.reload_failures), (expires, 1));
         fixture.renew(|_| ());
-        authorities(&fixture, fixture.authority.pem());
-        assert_eq!(settle(&mut reloader, NOW).reload_error, None, "{words}");
+        write_ca(&fixture, fixture.authority.pem());
+        assert_eq!(settle(&mut reloader, NOW).reload_error, None, "{expected}");
     }
 }
 
@@ -218,19 +218,19 @@ fn renewed_certificate_must_keep_one_of_its_names() {
 
 #[test]
 fn intermediate_certificates_count_for_the_expiry_and_must_not_go_missing() {
-    let (fixture, mut params) = (Fixture::new(), of_authority("intermediate"));
+    let (fixture, mut params) = (Fixture::new(), ca_params("intermediate"));
     params.not_after = date_time_ymd(2040, 1, 1);
     let intermediate = CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &fixture.authority).unwrap();
     let key = KeyPair::generate().unwrap();
-    let own = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
+    let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &intermediate).unwrap();
     let mut reloader = reloader(&fixture);
     fs::write(&fixture.files.key, key.serialize_pem()).unwrap();
-    fs::write(&fixture.files.certificate, own.pem() + &intermediate.pem()).unwrap();
+    fs::write(&fixture.files.certificate, leaf.pem() + &intermediate.pem()).unwrap();
     assert!(
         settle(&mut reloader, LATER + 1).reload_error.unwrap().contains("intermediate certificate that has expired")
     );
     assert_eq!(settle(&mut reloader, NOW).expires, LATER);
-    fs::write(&fixture.files.certificate, own.pem()).unwrap();
+    fs::write(&fixture.files.certificate, leaf.pem()).unwrap();
     assert!(settle(&mut reloader, NOW).reload_error.unwrap().contains("lacks an intermediate certificate"));
 }
 

@@ -1,8 +1,8 @@
 //! Verifies the certificate of the other side. `rustls` does that, except for two kinds of certificate that it rejects
 //! and etcd accepts:
 //! - A certificate that is itself among the trusted ones, such as a self-signed one. There is no chain to check.
-//! - A client's certificate of version 1 that a trusted authority has signed directly. It has no extensions, so its
-//!   signature and its dates are all there is to check.
+//! - An X.509 version 1 client certificate that a trusted authority has signed directly. It has no extensions, so
+//!   its signature and its dates are all there is to check.
 
 use super::{
     HOW_TO_ISSUE, WITH_NAME,
@@ -24,14 +24,14 @@ use rustls::{
 };
 use std::{fmt, sync::Arc};
 
-/// A verifier of `rustls`, with the certificates that it trusts.
+/// A standard `rustls` verifier, with the certificates that it trusts.
 #[derive(Debug)]
 pub(super) struct Verifier<V: ?Sized> {
     pub standard: Arc<V>,
     pub trusted: Vec<Certificate>,
 }
 
-/// Why a certificate is refused, in words. `rustls` formats such errors with `Debug`.
+/// A readable reason why a certificate is refused. `rustls` formats such errors with `Debug`.
 struct CertificateRefusal(String);
 
 impl fmt::Debug for CertificateRefusal {
@@ -57,7 +57,7 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 }
 
 /// Performs the checks of a certificate that do not involve its issuer.
-fn check(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
+fn check_dates_and_usage(certificate: &Certificate, usage: &[u8], now: UnixTime) -> Result<(), Error> {
     if let Some(why) = certificate.invalid_at(now.as_secs()) {
         return refuse(why);
     }
@@ -101,7 +101,7 @@ impl ClientCertVerifier for Verifier<dyn ClientCertVerifier> {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let certificate = parse(der)?;
-        check(&certificate, CLIENT_AUTH, now)?;
+        check_dates_and_usage(&certificate, CLIENT_AUTH, now)?;
         if self.is_trusted(&certificate) {
             Ok(ClientCertVerified::assertion())
         } else if certificate.is_version_1 {
@@ -158,7 +158,7 @@ impl ServerCertVerifier for Verifier<dyn ServerCertVerifier> {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = parse(der)?;
-        check(&certificate, SERVER_AUTH, now)?;
+        check_dates_and_usage(&certificate, SERVER_AUTH, now)?;
         if certificate.is_version_1 {
             refuse(format_args!("has X.509 version 1, and so it names no host. {HOW_TO_ISSUE}{WITH_NAME}"))
         } else if self.is_trusted(&certificate) {

@@ -19,7 +19,7 @@ fn silent_and_slow_connections_are_closed_at_a_fixed_time() {
     }
     fixture.now = fixture.now + Span::secs(10);
     assert_eq!((fixture.read_to_end(&mut slow), fixture.read_to_end(&mut silent)), (String::new(), String::new()));
-    assert_eq!(fixture.count(), 1, "one rests after an answer");
+    assert_eq!(fixture.count(), 1, "only the idle keep-alive connection remains");
     fixture.now = fixture.now + Span::secs(60);
     assert!(fixture.read_to_end(&mut idle).ends_with("\r\n\r\nok\n"));
     assert!(fixture.count() == 0 && fixture.clients.deadline().is_none());
@@ -40,16 +40,16 @@ fn a_refused_client_that_stays_connected_causes_no_work() {
     assert!(events.is_empty(), "{events:?}");
     drop(socket);
     (0..3).for_each(|_| fixture.turn());
-    assert!(fixture.count() == 0, "its end is noticed");
+    assert!(fixture.count() == 0, "the disconnect is noticed");
 }
 
-/// Opens connections up to the limit, and sends `first` on each.
-fn fill_connections(fixture: &mut Fixture, first: &[u8]) -> Vec<TcpStream> {
+/// Opens connections up to the limit, and sends `first_bytes` on each.
+fn fill_connections(fixture: &mut Fixture, first_bytes: &[u8]) -> Vec<TcpStream> {
     let mut sockets = Vec::new();
     for count in fixture.count() + 1..=CONNECTIONS {
         let mut socket = fixture.connect();
         socket.set_nonblocking(true).unwrap();
-        socket.write_all(first).unwrap();
+        socket.write_all(first_bytes).unwrap();
         sockets.push(socket);
         for _ in 0..POLLS_MAX {
             if fixture.count() == count {
@@ -64,9 +64,9 @@ fn fill_connections(fixture: &mut Fixture, first: &[u8]) -> Vec<TcpStream> {
 
 #[test]
 fn health_and_metrics_are_served_despite_silent_and_slow_connections() {
-    for first in [&b""[..], b"GET /livez HTT", b"PUT /keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nx"] {
+    for first_bytes in [&b""[..], b"GET /livez HTT", b"PUT /keys/a HTTP/1.1\r\nHost: h\r\nContent-Length: 9\r\n\r\nx"] {
         let mut fixture = Fixture::new(CONNECTIONS);
-        let mut sockets = fill_connections(&mut fixture, first);
+        let mut sockets = fill_connections(&mut fixture, first_bytes);
         assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
         assert_eq!(fixture.get("/metrics").0, 200);
         fixture.now = fixture.now + Span::secs(2);
@@ -114,8 +114,8 @@ fn clients_that_expect_100_continue_get_it_at_once() {
 #[test]
 fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
     let mut fixture = Fixture::new(CONNECTIONS);
-    let two = "GET /version HTTP/1.1\r\nHost: h\r\n\r\nHEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n";
-    let response = fixture.ask(format!("{two}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
+    let two_requests = "GET /version HTTP/1.1\r\nHost: h\r\n\r\nHEAD /livez HTTP/1.1\r\nHost: h\r\n\r\n";
+    let response = fixture.ask(format!("{two_requests}\u{7}\r\n\r\nGET /livez HTTP/1.0\r\n\r\n"));
     let starts: Vec<usize> = response.match_indices("HTTP/1.1 ").map(|(start, _)| start).collect();
     assert_eq!(starts.len(), 3, "{response}");
     assert!(response[..starts[1]].contains(&format!("\"ios\":\"{VERSION}\"}}\n")), "{response}");
@@ -137,7 +137,7 @@ fn a_client_that_sends_but_does_not_read_is_cut_off() {
         socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
         fixture.turn();
     }
-    assert!(is_stuck(&fixture), "the system takes everything");
+    assert!(is_stuck(&fixture), "the socket buffers never filled up");
     for _ in 0..4 {
         fixture.now = fixture.now + Span::secs(10);
         let _ = socket.write_all(b"G");
@@ -173,11 +173,11 @@ fn disconnect_is_detected_under_backpressure() {
 
 #[test]
 fn readiness_reports_the_failed_check() {
-    let check = |change: fn(&mut Fixture), words: &str| {
+    let check = |change: fn(&mut Fixture), expected: &str| {
         let mut fixture = Fixture::new(CONNECTIONS);
         change(&mut fixture);
         let (code, verbose) = fixture.get("/readyz?verbose");
-        assert!(code == 503 && verbose.contains(words), "{verbose}");
+        assert!(code == 503 && verbose.contains(expected), "{verbose}");
         let (code, health) = fixture.get("/health");
         assert!(code == 503 && health.starts_with("{\"health\":\"false\",\"reason\":\""), "{health}");
         assert_eq!(fixture.get("/livez"), (200, "ok\n".to_owned()));
@@ -200,8 +200,8 @@ fn readiness_reports_the_failed_check() {
     fixture.lag = Some(4096);
     let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\n\
                    [+]committing ok\nok\n";
-    let of_etcd = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";
-    assert_eq!(fixture.get("/readyz?verbose"), (200, format!("{of_etcd}{verbose}")));
+    let etcd_checks = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";
+    assert_eq!(fixture.get("/readyz?verbose"), (200, format!("{etcd_checks}{verbose}")));
     assert_eq!(fixture.get("/health"), (200, "{\"health\":\"true\",\"reason\":\"\"}\n".to_owned()));
 }
 
@@ -242,14 +242,14 @@ fn a_follower_passes_commands_to_its_node() {
     let mut socket = fixture.connect();
     socket.set_nonblocking(true).unwrap();
     socket.write_all(b"GET /keys/A HTTP/1.1\r\nHost: h\r\n\r\n").unwrap();
-    let reads = |input: &Input| {
+    let is_leader_read = |input: &Input| {
         matches!(
             input,
             Input::Client { request: ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }, .. }
         )
     };
     for _ in 0..POLLS_MAX {
-        if fixture.inputs.iter().any(reads) {
+        if fixture.inputs.iter().any(is_leader_read) {
             return;
         }
         fixture.turn();

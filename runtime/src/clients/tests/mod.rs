@@ -1,4 +1,4 @@
-//! Tests of the client side over loopback. Each test acts as the event loop, with simulated time.
+//! Tests of a member's client-facing side over loopback. Each test acts as the event loop, with simulated time.
 
 mod http;
 mod native;
@@ -24,7 +24,7 @@ use std::{
 /// Maximum number of polls before a test fails. Each waits at most ten milliseconds.
 const POLLS_MAX: usize = 500;
 
-/// The client side of a follower.
+/// The client-facing side of a member that is a follower.
 struct Fixture {
     poll: Poll,
     clients: Clients,

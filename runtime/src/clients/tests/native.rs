@@ -16,14 +16,14 @@ fn invalid_requests_close_only_their_own_connection() {
     huge[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
     let head_checksum = checksum(&[&huge[..16]]).to_le_bytes();
     huge[16..20].copy_from_slice(&head_checksum);
-    let peer = frame(&PeerMessage::PreVote { view: View::ZERO });
+    let peer_frame = frame(&PeerMessage::PreVote { view: View::ZERO });
     let noise: Vec<u8> = (0..4096u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-    for bad in [&huge[..], &peer, &noise, b" {}\n", b"\x00"] {
+    for bad in [&huge[..], &peer_frame, &noise, b" {}\n", b"\x00"] {
         let mut socket = fixture.connect();
         socket.write_all(bad).unwrap();
         fixture.turn_until(|_| is_closed(&mut socket));
     }
-    assert!(fixture.inputs.is_empty(), "the core hears nothing of it: {:?}", fixture.inputs);
+    assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
     fixture.reply(connection, 10);
     fixture.turn();
     let mut reader = FrameReader::<ClientResponse>::default();
@@ -80,8 +80,8 @@ fn a_client_that_does_not_read_gets_backpressure_and_is_then_closed() {
 
     let before = fixture.clients.usage().memory.used;
     (0..40).for_each(|_| fixture.reply(connection, 1 << 20));
-    assert_eq!(fixture.inputs, [Input::Gone { connection }], "the core is answered once");
-    assert!(fixture.clients.usage().memory.used < before + (9 << 20), "and its memory is free");
+    assert_eq!(fixture.inputs, [Input::Gone { connection }], "the node is told of the close once");
+    assert!(fixture.clients.usage().memory.used < before + (9 << 20), "the connection's memory is freed");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn surplus_connections_are_refused_until_there_is_room() {
     fixture.turns(3);
     let refused = |request| ClientResponse::Refused { request, refusal: Refusal::OVERLOADED };
     assert_eq!(responses(&mut third), [refused(RequestKey::Tag(5)), refused(RequestKey::Write(session, Sequence(1)))]);
-    assert!(fixture.inputs.is_empty(), "the node hears nothing of it: {:?}", fixture.inputs);
+    assert!(fixture.inputs.is_empty(), "nothing reaches the node: {:?}", fixture.inputs);
 
     // Requests for the member's status are answered even on a surplus connection.
     third.write_all(&frame(&ClientRequest::new(6, Admin::Status))).unwrap();
@@ -137,14 +137,14 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
     surplus[1].write_all(&frame(&ClientRequest::new(1, Body::Register))).unwrap();
     fixture.turn_until(|_| responses(&mut surplus[1]).len() == 1);
     assert!(!is_closed(&mut surplus[1]) && !is_closed(&mut surplus[2]));
-    let received = fixture.identify(&mut surplus[2]);
+    let known_to_node = fixture.identify(&mut surplus[2]);
     fixture.now = fixture.clients.deadline().unwrap();
     fixture.turn_until(|fixture| fixture.count() == 1);
     assert!(surplus.iter_mut().all(is_closed) && !is_closed(&mut first));
     assert_eq!(
         fixture.inputs,
-        [Input::Gone { connection: received }],
-        "only a connection known to the core is reported"
+        [Input::Gone { connection: known_to_node }],
+        "only a connection known to the node is reported"
     );
 }
 
@@ -152,17 +152,17 @@ fn surplus_connections_time_out_and_the_oldest_is_evicted() {
 fn only_idle_connections_are_closed() {
     let mut fixture = Fixture::with(ClientLimits { connections: 9, idle: Span::secs(10), ..ClientLimits::default() });
     let [mut silent, mut asking, mut answered] = [fixture.connect(), fixture.connect(), fixture.connect()];
-    let gone = fixture.identify(&mut silent);
+    let silent_id = fixture.identify(&mut silent);
     fixture.identify(&mut asking);
-    let to = fixture.identify(&mut answered);
+    let answered_id = fixture.identify(&mut answered);
     fixture.now = Time(1) + Span::secs(9);
     fixture.turn();
     fixture.identify(&mut asking);
-    fixture.reply(to, 10);
+    fixture.reply(answered_id, 10);
     fixture.turn();
     fixture.now = Time(1) + Span::secs(10);
     fixture.turn_until(|_| is_closed(&mut silent));
-    assert_eq!(fixture.inputs, [Input::Gone { connection: gone }]);
+    assert_eq!(fixture.inputs, [Input::Gone { connection: silent_id }]);
     fixture.turns(3);
     assert!(!is_closed(&mut asking) && !is_closed(&mut answered));
     fixture.now = Time(1) + Span::secs(19);
@@ -178,17 +178,17 @@ fn unidentified_connections_take_no_memory_from_clients() {
     let request =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: vec![0; 1 << 20].into() }));
     let mut unidentified: Vec<TcpStream> = (0..20).map(|_| fixture.connect()).collect();
-    let mut most = 0;
+    let mut peak = 0;
     for piece in request.chunks(16 << 10).take(20) {
         for unidentified in &mut unidentified {
             // Closed connections refuse the data.
             let _ = unidentified.write_all(piece);
         }
         fixture.turn();
-        most = most.max(fixture.clients.usage().memory.used);
+        peak = peak.max(fixture.clients.usage().memory.used);
     }
     let closed = unidentified.iter_mut().map(is_closed).filter(|closed| *closed).count();
-    assert!((1 << 19..3 << 19).contains(&most), "a sixteenth, give or take what one turn brings: {most}");
+    assert!((1 << 19..3 << 19).contains(&peak), "a sixteenth of the budget, give or take one turn: {peak}");
     assert!(closed > 0 && fixture.inputs.is_empty(), "{closed} closed");
     fixture.reply(connection, 1 << 20);
     fixture.turn();
@@ -196,11 +196,11 @@ fn unidentified_connections_take_no_memory_from_clients() {
 
     // When the memory budget for all clients is exceeded, the connection that holds the most memory is closed.
     let mut others: Vec<TcpStream> = (0..3).map(|_| fixture.connect()).collect();
-    let names: Vec<ConnectionId> = others.iter_mut().map(|other| fixture.identify(other)).collect();
-    names.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(name, length)| fixture.reply(*name, length));
+    let ids: Vec<ConnectionId> = others.iter_mut().map(|other| fixture.identify(other)).collect();
+    ids.iter().zip([7 << 20, 15 << 20, 7 << 20]).for_each(|(id, length)| fixture.reply(*id, length));
     fixture.turn();
     fixture.inputs.retain(|input| !matches!(input, Input::Flow { .. }));
-    assert_eq!(fixture.inputs, [Input::Gone { connection: names[1] }]);
+    assert_eq!(fixture.inputs, [Input::Gone { connection: ids[1] }]);
 }
 
 #[test]
@@ -216,12 +216,12 @@ fn one_iteration_reads_a_limited_number_of_bytes() {
     for socket in &mut sockets {
         socket.write_all(&request).unwrap();
     }
-    let mut turns = Vec::new();
+    let mut per_turn = Vec::new();
     fixture.turn_until(|fixture| {
-        turns.push(std::mem::take(&mut fixture.inputs).len());
-        turns.iter().sum::<usize>() == 64
+        per_turn.push(std::mem::take(&mut fixture.inputs).len());
+        per_turn.iter().sum::<usize>() == 64
     });
-    assert!(turns.iter().all(|requests| *requests <= 33), "no turn takes all of them: {turns:?}");
+    assert!(per_turn.iter().all(|requests| *requests <= 33), "no turn reads all requests: {per_turn:?}");
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn busy_clients_do_not_starve_others() {
     let mut fixture = Fixture::new(100);
     // Each client sends without pause, and one iteration reads from at most four of them.
     let mut sockets: Vec<TcpStream> = (0..12).map(|_| fixture.connect()).collect();
-    let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
+    let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     let requests =
         frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 8 << 10]) }))
             .repeat(64);
@@ -251,18 +251,18 @@ fn busy_clients_do_not_starve_others() {
             else {
                 panic!("{input:?}")
             };
-            received[names.iter().position(|name| *name == connection).unwrap()] += 1;
+            received[ids.iter().position(|id| *id == connection).unwrap()] += 1;
         }
     }
     let (least, most) = (received.iter().min().unwrap(), received.iter().max().unwrap());
-    assert!(10 * least > *most, "nobody has to wait for ever: {received:?}");
+    assert!(10 * least > *most, "no client is starved: {received:?}");
 }
 
 #[test]
 fn requests_of_many_clients_are_read_in_order_and_answered() {
     let mut fixture = Fixture::new(200);
     let mut sockets: Vec<TcpStream> = (0..100).map(|_| fixture.connect()).collect();
-    let names: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
+    let ids: Vec<ConnectionId> = sockets.iter_mut().map(|socket| fixture.identify(socket)).collect();
     // Some requests are longer than a batched read, and some arrive in halves.
     let request = |tag| {
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; tag as usize * 20]) })
@@ -272,14 +272,14 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[..bytes.len() / 2]).unwrap());
         fixture.turn();
         sockets.iter_mut().for_each(|socket| socket.write_all(&bytes[bytes.len() / 2..]).unwrap());
-        fixture.turn_until(|fixture| fixture.inputs.len() == names.len());
+        fixture.turn_until(|fixture| fixture.inputs.len() == ids.len());
         for input in fixture.inputs.drain(..) {
             assert!(
                 matches!(&input, Input::Client { request: received, .. } if received.body == request(tag).body),
                 "{input:?}"
             );
         }
-        names.iter().for_each(|name| fixture.reply(*name, tag as usize * 20));
+        ids.iter().for_each(|id| fixture.reply(*id, tag as usize * 20));
     }
     fixture.turn();
     for socket in &mut sockets {

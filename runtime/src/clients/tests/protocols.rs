@@ -6,16 +6,16 @@ use iosdb_core::message::{Refusal, RequestKey};
 use mio::Waker;
 
 const KEEP_ALIVE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: h\r\n\r\n";
-/// The preface of HTTP/2, and empty settings.
+/// The HTTP/2 preface, followed by an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const RANGE: &str = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"YQ==\"}";
 
 impl Fixture {
-    /// Connects and sends `request` in pieces of `piece` bytes. Returns the connection and the first bytes of the
+    /// Connects and sends `request` in pieces of `piece_size` bytes. Returns the connection and the first bytes of the
     /// response.
-    fn exchange(&mut self, request: &[u8], piece: usize) -> (TcpStream, [u8; 9]) {
+    fn exchange(&mut self, request: &[u8], piece_size: usize) -> (TcpStream, [u8; 9]) {
         let (mut socket, mut response) = (self.connect(), [0; 9]);
-        for piece in request.chunks(piece) {
+        for piece in request.chunks(piece_size) {
             socket.write_all(piece).unwrap();
             self.turn();
         }
@@ -29,7 +29,7 @@ impl Fixture {
 fn protocol_is_detected_from_single_bytes() {
     let mut fixture = Fixture::new(10);
     assert_eq!(&fixture.exchange(KEEP_ALIVE, 1).1, b"HTTP/1.1 ");
-    assert_eq!(fixture.exchange(HTTP2, 1).1[3], 4, "a frame with settings");
+    assert_eq!(fixture.exchange(HTTP2, 1).1[3], 4, "a SETTINGS frame");
     assert!(fixture.inputs.is_empty(), "{:?}", fixture.inputs);
     let (mut native, payload) = (fixture.connect(), Bytes::from_static(KEEP_ALIVE));
     let body = Body::Read { mode: iosdb_core::message::ReadMode::Leader, payload };
@@ -104,10 +104,10 @@ fn one_budget_covers_all_protocols() {
         let put = [head.as_bytes(), &vec![0; http_bytes]].concat();
         let mut both = [(&mut native, read), (&mut http, &put[..])];
         both.sort_by_key(|(_, bytes)| bytes.len());
-        let [(small, few), (large, many)] = both;
-        upload(&mut fixture, large, many);
-        fixture.turn_until(|fixture| fixture.clients.usage().memory.used as usize >= many.len() - KIB);
-        upload(&mut fixture, small, few);
+        let [(small, small_data), (large, large_data)] = both;
+        upload(&mut fixture, large, large_data);
+        fixture.turn_until(|fixture| fixture.clients.usage().memory.used as usize >= large_data.len() - KIB);
+        upload(&mut fixture, small, small_data);
         fixture.turn_until(|_| is_closed(large));
         let usage = fixture.clients.usage();
         assert!(!is_closed(small) && !usage.memory.exceeds(100) && usage.refusals.out_of_memory == 1, "{usage:?}");
@@ -152,8 +152,8 @@ fn opening_member_answers_probes_and_refuses_requests() {
     assert_eq!(pages.each_ref().map(|page| &page[9..12]), ["200", "503", "503", "503", "503", "405"]);
     assert!(pages[1].contains("not ready: opening") && pages[4].contains("not done: opening"), "{pages:?}");
     let refusal = ClientResponse::Refused { request: RequestKey::Tag(3), refusal: Refusal::NotReady };
-    assert_eq!(native, frame(&refusal), "and then the connection ends");
-    assert_eq!(http2, b"", "without settings, a client of gRPC chooses another member");
+    assert_eq!(native, frame(&refusal), "the connection closes after the refusal");
+    assert_eq!(http2, b"", "without a SETTINGS frame, a gRPC client chooses another member");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn metrics_address_has_a_small_share_of_the_connections() {
     let mut fixture = Fixture::new(8);
     let client_address = fixture.address;
     fixture.listen(Scope::Monitoring);
-    let _crowd = [(); 8].map(|()| fixture.exchange(HTTP2, 99));
+    let _metrics_connections = [(); 8].map(|()| fixture.exchange(HTTP2, 99));
     assert_eq!(fixture.get("/livez").0, 200);
     assert_eq!(&fixture.ask("POST /metrics HTTP/1.0\r\nContent-Length: 9999\r\n\r\n")[9..12], "413");
     fixture.address = client_address;

@@ -179,7 +179,7 @@ fn transient_errors_are_retried() {
     let (root, files) = fixture();
     let write = DiskAction::Write { file: SEGMENT, writes: vec![(0, Bytes::from_static(b"x"))] };
     let health = || files.health().storage(Time::ZERO);
-    assert!(matches!(files.attempt(&write), Err(Storage::Gone(_))), "there is no such file");
+    assert!(matches!(files.attempt(&write), Err(Storage::Gone(_))), "the file does not exist");
     // Replace the file, whose blocks are allocated, with a device that is always full.
     std::os::unix::fs::symlink("/dev/full", path_of(&root, SEGMENT)).unwrap();
     assert_eq!((files.attempt(&write), health()), (Err(Storage::Full), Storage::Full));
@@ -255,13 +255,13 @@ fn old_content_is_zeroed_even_on_a_slow_disk() {
     fs::write(&path, vec![7; 3 << 20]).unwrap();
     let mut file = File::options().write(true).open(&path).unwrap();
     let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
-    let mut readings = 0;
+    let mut clock_reads = 0;
     let slow_clock = || {
-        readings += 1;
-        Time::ZERO + Span::millis(200 * readings)
+        clock_reads += 1;
+        Time::ZERO + Span::millis(200 * clock_reads)
     };
     files.write_zeros(&mut file, 0..4 << 20, slow_clock).unwrap();
     assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
     // The clock is read twice for each piece, and all pieces have the smallest size.
-    assert_eq!(readings, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
+    assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
 }

@@ -27,7 +27,7 @@ fn fixture() -> Fixture {
         fixture.perform(DiskAction::Create { file, size: 8, head: Bytes::new() });
     }
     fixture.perform(DiskAction::Write { file: SECOND, writes: vec![(0, Bytes::from_static(b"x"))] });
-    assert_eq!(fixture.finds(), None);
+    assert_eq!(fixture.problem(), None);
     fixture
 }
 
@@ -36,12 +36,12 @@ impl Fixture {
         assert_eq!(self.files.perform(&action), DiskResult::Done);
     }
 
-    fn finds(&self) -> Option<String> {
+    fn problem(&self) -> Option<String> {
         let missing = missing_file(&self.folder, self.files.health());
         missing.or_else(|| find_replacement(&self.path, self.folder.handle()))
     }
 
-    fn above(&self) -> PathBuf {
+    fn parent_dir(&self) -> PathBuf {
         self.root.path().join("data")
     }
 }
@@ -50,7 +50,7 @@ impl Fixture {
 fn a_directory_that_is_deleted_or_replaced_is_gone() {
     let fixture = fixture();
     fs::remove_dir_all(&fixture.path).unwrap();
-    assert_eq!(fixture.finds().unwrap(), "log/00000001.seg was deleted");
+    assert_eq!(fixture.problem().unwrap(), "log/00000001.seg was deleted");
     assert_eq!(
         find_replacement(&fixture.path, fixture.folder.handle()).unwrap(),
         format!("nothing is at {}", fixture.path.display())
@@ -67,13 +67,13 @@ fn deleted_and_replaced_files_are_noticed() {
         let path = fixture.path.join(format!("log/{name}.seg"));
         let aside = fixture.path.join("aside");
         fs::rename(&path, &aside).unwrap();
-        assert_eq!(fixture.finds().unwrap(), format!("log/{name}.seg was deleted"));
+        assert_eq!(fixture.problem().unwrap(), format!("log/{name}.seg was deleted"));
         fs::copy(&aside, &path).unwrap();
         // Replacing a file with a copy is noticed only if the file is open for writing.
         let expected = (name == "00000002").then(|| format!("log/{name}.seg was replaced by another file"));
-        assert_eq!(fixture.finds(), expected);
+        assert_eq!(fixture.problem(), expected);
         fs::rename(&aside, &path).unwrap();
-        assert_eq!(fixture.finds(), None, "it is back");
+        assert_eq!(fixture.problem(), None, "the original file is back");
     }
 }
 
@@ -81,21 +81,21 @@ fn deleted_and_replaced_files_are_noticed() {
 fn files_removed_or_reused_by_the_journal_are_not_reported_as_missing() {
     let fixture = fixture();
     fixture.perform(DiskAction::Reuse { file: FileId::Segment(3), old: FIRST, head: Bytes::new() });
-    assert_eq!(fixture.finds(), None);
+    assert_eq!(fixture.problem(), None);
     fixture.perform(DiskAction::Remove { file: SECOND });
-    assert_eq!(fixture.finds(), None);
+    assert_eq!(fixture.problem(), None);
 }
 
 #[test]
 fn a_renamed_directory_is_not_gone() {
     let fixture = fixture();
-    fs::rename(&fixture.path, fixture.above().join("n1")).unwrap();
-    assert_eq!(fixture.finds(), None);
-    fs::rename(fixture.above(), fixture.root.path().join("elsewhere")).unwrap();
-    assert_eq!(fixture.finds(), None);
+    fs::rename(&fixture.path, fixture.parent_dir().join("n1")).unwrap();
+    assert_eq!(fixture.problem(), None);
+    fs::rename(fixture.parent_dir(), fixture.root.path().join("elsewhere")).unwrap();
+    assert_eq!(fixture.problem(), None);
     fixture.perform(DiskAction::Create { file: FileId::Segment(3), size: 8, head: Bytes::new() });
     assert!(fixture.root.path().join("elsewhere/n1/log/00000003.seg").exists());
     // A new directory under the old name does not matter.
     fs::create_dir_all(&fixture.path).unwrap();
-    assert_eq!(fixture.finds(), None);
+    assert_eq!(fixture.problem(), None);
 }

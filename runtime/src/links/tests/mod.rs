@@ -49,7 +49,7 @@ fn is_closed(socket: &mut TcpStream) -> bool {
 #[cfg(target_os = "linux")]
 fn the_system_closes_connections_that_acknowledge_nothing() {
     let (mut listener, address) = listener();
-    let _deaf = TcpStream::connect(address).unwrap();
+    let _never_reads = TcpStream::connect(address).unwrap();
     let mut poll = Poll::new().unwrap();
     let mut pipe = listener.accept(Time(1)).remove(0).0;
     pipe.register(poll.registry(), Source::Peer(0).token()).unwrap();
@@ -98,9 +98,9 @@ impl PeerSide {
                 other => panic!("{other:?}"),
             }
         }
-        let known = self.inputs.len();
+        let first_new = self.inputs.len();
         self.peers.turn(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
-        for index in known..self.inputs.len() {
+        for index in first_new..self.inputs.len() {
             if let Input::Link { peer, up: true } = self.inputs[index] {
                 self.send(peer, &hello(self.id));
             }
@@ -165,26 +165,26 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].has_received(1, &hello(NodeId(1))) && sides[1].has_received(0, &hello(NodeId(0)))
     });
-    let question = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) } };
-    low.send(NodeId(1), &question);
-    run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].has_received(0, &question));
-    assert_eq!((low.links(1, true), high.links(0, true)), (1, 1), "one link, told once at each end");
+    let pre_vote = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) } };
+    low.send(NodeId(1), &pre_vote);
+    run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].has_received(0, &pre_vote));
+    assert_eq!((low.links(1, true), high.links(0, true)), (1, 1), "one link, reported once at each end");
     assert_eq!((low.links(1, false), high.links(0, false)), (0, 0));
 }
 
 #[test]
 fn messages_to_several_peers_reach_each_in_order_and_complete() {
-    let [mut leader, mut staying, mut gone] = members();
+    let [mut leader, mut staying, mut leaving] = members();
     let mut now = Time(1);
-    run(&mut [&mut leader, &mut staying, &mut gone], &mut now, |sides| sides[0].peers.links_up() == 2);
-    let question = |round| PeerMessage::PreVote { view: View { round, node: NodeId(0) } };
+    run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| sides[0].peers.links_up() == 2);
+    let pre_vote = |round| PeerMessage::PreVote { view: View { round, node: NodeId(0) } };
     let mut encoder = Encoder::default();
-    let mut ask = |leader: &mut PeerSide, rounds: std::ops::Range<u64>| {
+    let mut broadcast = |leader: &mut PeerSide, rounds: std::ops::Range<u64>| {
         for round in rounds {
             leader.peers.send(
                 Time(1),
                 [NodeId(1), NodeId(2)].into_iter().collect(),
-                encoder.encode(&question(round)).unwrap(),
+                encoder.encode(&pre_vote(round)).unwrap(),
                 false,
             );
         }
@@ -198,17 +198,17 @@ fn messages_to_several_peers_reach_each_in_order_and_complete() {
         side.inputs.iter().filter_map(from_leader).collect::<Vec<_>>()
     };
     // These messages exceed the socket buffers, so they are sent in parts.
-    ask(&mut leader, 0..200_000);
-    run(&mut [&mut leader, &mut staying, &mut gone], &mut now, |sides| {
+    broadcast(&mut leader, 0..200_000);
+    run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| {
         sides[1..].iter().all(|side| side.inputs.len() > 200_000)
     });
     let all: Vec<u64> = (0..200_000).collect();
-    assert!(received(&staying) == all && received(&gone) == all);
+    assert!(received(&staying) == all && received(&leaving) == all);
 
     // A link that breaks meanwhile does not affect the other link.
-    drop(gone);
-    ask(&mut leader, 200_000..200_100);
-    ask(&mut leader, 200_100..200_200);
+    drop(leaving);
+    broadcast(&mut leader, 200_000..200_100);
+    broadcast(&mut leader, 200_100..200_200);
     run(&mut [&mut leader, &mut staying], &mut now, |sides| sides[1].inputs.len() >= all.len() + 200);
     assert!(received(&staying).into_iter().eq(0..200_200));
 }
@@ -223,14 +223,14 @@ fn every_address_of_a_peers_name_is_tried() {
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
     // A name that cannot be resolved has no effect on other links.
-    let (lost, _) = listener();
-    let mut lost = PeerSide::named(1, &named("no-such-name.invalid:1".to_owned()), lost);
+    let (misconfigured, _) = listener();
+    let mut misconfigured = PeerSide::named(1, &named("no-such-name.invalid:1".to_owned()), misconfigured);
     let mut turns = 0;
-    run(&mut [&mut lost], &mut now, |_| {
+    run(&mut [&mut misconfigured], &mut now, |_| {
         turns += 1;
         turns > 50
     });
-    assert_eq!(lost.links(0, true), 0);
+    assert_eq!(misconfigured.links(0, true), 0);
 }
 
 #[cfg(target_os = "linux")]
@@ -240,12 +240,12 @@ fn connect_times_out_and_is_retried() {
     // One connection fills the listener's backlog, so further attempts get no answer.
     rustix::net::listen(low.peers.listener(), 0).unwrap();
     let _waiting = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
-    let begun = Time(1);
-    (0..3).for_each(|_| high.turn(begun));
+    let start = Time(1);
+    (0..3).for_each(|_| high.turn(start));
     let mut now = high.peers.deadline().unwrap();
-    assert_eq!(now, begun + Span::secs(2));
+    assert_eq!(now, start + Span::secs(2));
     high.turn(now);
-    assert_eq!(high.peers.deadline(), Some(now + Span::millis(20)), "it tries again soon");
+    assert_eq!(high.peers.deadline(), Some(now + Span::millis(20)), "the connection attempt is retried soon");
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1 && sides[1].links(0, true) == 1);
 }
 
@@ -256,11 +256,11 @@ fn broken_link_reconnects() {
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
     // A second connection with the peer's id replaces the first. The peer notices and connects again.
     let address = low.peers.listener().address().unwrap();
-    let mut again = TcpStream::connect(address).unwrap();
-    again.write_all(&frame(&hello(NodeId(1)))).unwrap();
+    let mut duplicate = TcpStream::connect(address).unwrap();
+    duplicate.write_all(&frame(&hello(NodeId(1)))).unwrap();
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 3 && sides[1].links(0, true) == 2);
     assert_eq!((low.links(1, false), high.links(0, false)), (2, 1));
-    assert!(is_closed(&mut again), "the genuine member replaces this connection too");
+    assert!(is_closed(&mut duplicate), "the genuine member replaces this connection too");
 }
 
 #[test]
@@ -270,9 +270,9 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].links(1, true) == 1);
     let noise = [0x5a; 300];
     let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO });
-    let (own, beyond) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
+    let (own_id, id_out_of_range) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
     let request = frame(&ClientRequest::new(1, Body::Hello));
-    for bad in [&noise[..], &no_hello, &own, &beyond, &request] {
+    for bad in [&noise[..], &no_hello, &own_id, &id_out_of_range, &request] {
         let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
         socket.write_all(bad).unwrap();
         run(&mut [&mut low, &mut high], &mut now, |_| is_closed(&mut socket));

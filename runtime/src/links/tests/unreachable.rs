@@ -36,7 +36,7 @@ impl Subscriber for Log {
 }
 
 /// Advances the time in steps, with a loop iteration after each.
-fn pass(side: &mut PeerSide, now: &mut Time, length: Span) {
+fn run_for(side: &mut PeerSide, now: &mut Time, length: Span) {
     let until = *now + length;
     while *now < until {
         *now = *now + Span::millis(500);
@@ -50,11 +50,11 @@ fn an_unreachable_member_is_logged_with_address_and_reason() {
     let addresses = [&mut low, &mut high].map(|side| side.peers.listener().address().unwrap());
     drop(low);
     let log = Log::default();
-    let _logged = tracing::subscriber::set_default(log.clone());
+    let _guard = tracing::subscriber::set_default(log.clone());
     let mut now = Time(1);
-    pass(&mut high, &mut now, Span::secs(9));
-    assert_eq!(log.take(), "", "nothing is logged for as long as a restart may take");
-    pass(&mut high, &mut now, Span::secs(6));
+    run_for(&mut high, &mut now, Span::secs(9));
+    assert_eq!(log.take(), "", "nothing is logged during the grace period for restarts");
+    run_for(&mut high, &mut now, Span::secs(6));
     let lines = log.take();
     assert!(lines.contains("a member cannot be reached") && lines.lines().count() == 1, "{lines}");
     assert!(lines.contains(&addresses[0].to_string()) && lines.contains("Connection refused"), "{lines}");
@@ -68,8 +68,8 @@ fn an_unreachable_member_is_logged_with_address_and_reason() {
 fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     let [mut low, mut high, other] = members();
     let log = Log::default();
-    let _logged = tracing::subscriber::set_default(log.clone());
-    pass(&mut low, &mut Time(1), Span::secs(11));
+    let _guard = tracing::subscriber::set_default(log.clone());
+    run_for(&mut low, &mut Time(1), Span::secs(11));
     let lines = log.take();
     assert!(lines.lines().count() == 2 && lines.contains("peer=n1 ") && lines.contains("peer=n2 "), "{lines}");
     assert!(lines.contains("the address of this member in its configuration leads here"), "{lines}");
@@ -77,12 +77,12 @@ fn a_member_that_does_not_connect_is_logged_and_so_is_a_wrong_address() {
     // n2 is configured to reach n0 at the address of n1, and n1 answers with its own id.
     let address = high.peers.listener().address().unwrap();
     drop(other);
-    let (own, own_address) = listener();
-    let mut lost = PeerSide::new(2, &[(NodeId(0), address), (NodeId(2), own_address)].into(), own);
+    let (own_listener, own_address) = listener();
+    let mut misconfigured = PeerSide::new(2, &[(NodeId(0), address), (NodeId(2), own_address)].into(), own_listener);
     let mut now = Time(1);
     while now < Time(1) + Span::secs(15) {
         now = now + Span::millis(300);
-        [&mut high, &mut lost].into_iter().for_each(|side| side.turn(now));
+        [&mut high, &mut misconfigured].into_iter().for_each(|side| side.turn(now));
     }
     let lines = log.take();
     assert!(lines.contains("n1 answers at the address of n0"), "{lines}");

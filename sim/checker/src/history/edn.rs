@@ -59,7 +59,7 @@ impl Edn {
     }
 }
 
-/// Parses one form after the other.
+/// Parses forms one at a time.
 pub struct Reader<'a> {
     rest: &'a str,
     line: usize,
@@ -117,10 +117,10 @@ impl<'a> Reader<'a> {
 
     /// Advances by this many bytes, which must end at a character boundary.
     fn advance(&mut self, bytes: usize) -> &'a str {
-        let (passed, rest) = self.rest.split_at(bytes);
-        self.line += passed.bytes().filter(|byte| *byte == b'\n').count();
+        let (consumed, rest) = self.rest.split_at(bytes);
+        self.line += consumed.bytes().filter(|byte| *byte == b'\n').count();
         self.rest = rest;
-        passed
+        consumed
     }
 
     /// Skips whitespace, commas, comments and discarded forms.
@@ -208,7 +208,7 @@ impl<'a> Reader<'a> {
     }
 
     fn string(&mut self) -> Result<Edn, HistoryError> {
-        let begin = self.line;
+        let start_line = self.line;
         let mut text = String::new();
         let mut chars = self.rest.char_indices().skip(1);
         while let Some((at, c)) = chars.next() {
@@ -227,13 +227,13 @@ impl<'a> Reader<'a> {
                 c => text.push(c),
             }
         }
-        Err(HistoryError { line: begin, why: "a string begins here and does not end".into() })
+        Err(HistoryError { line: start_line, why: "a string begins here and does not end".into() })
     }
 
     /// Reads up to the end of a word.
     fn word(&mut self) -> &'a str {
-        let ends = |c: char| c.is_whitespace() || ",;\"[](){}".contains(c);
-        let end = self.rest.find(ends).unwrap_or(self.rest.len());
+        let is_delimiter = |c: char| c.is_whitespace() || ",;\"[](){}".contains(c);
+        let end = self.rest.find(is_delimiter).unwrap_or(self.rest.len());
         self.advance(end)
     }
 

@@ -20,7 +20,7 @@ use super::{
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The text that precedes the operation in a line of a Jepsen log.
-const LOG_MARK: &str = "jepsen.util - ";
+const LOG_MARKER: &str = "jepsen.util - ";
 /// Maximum number of operations in one transaction.
 const VERBS_MAX: usize = 10_000;
 
@@ -85,7 +85,7 @@ impl Format {
         } else if line.starts_with(['{', '[', '(', '#']) {
             Some(Format::Edn)
         } else {
-            text.contains(LOG_MARK).then_some(Format::Jepsen)
+            text.contains(LOG_MARKER).then_some(Format::Jepsen)
         }
     }
 }
@@ -100,11 +100,11 @@ pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<
     match format.or_else(|| Format::detect(text)).ok_or_else(mismatch)? {
         Format::Json => {
             let history: History = text.parse()?;
-            let model = model.unwrap_or_else(|| own_model(&history));
+            let model = model.unwrap_or_else(|| detect_json_model(&history));
             return Ok((history, model));
         }
-        Format::Edn => edn(text, &mut builder)?,
-        Format::Jepsen => jepsen(text, &mut builder)?,
+        Format::Edn => parse_edn(text, &mut builder)?,
+        Format::Jepsen => parse_jepsen(text, &mut builder)?,
     }
     if builder.history.operations().is_empty() {
         return Err(HistoryError { line: 1, why: "expected operations, found none".into() });
@@ -112,10 +112,10 @@ pub fn read(text: &str, format: Option<Format>, model: Option<Model>) -> Result<
     Ok(builder.finish(model))
 }
 
-fn jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
+fn parse_jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     builder.is_log = true;
     for (line, number) in text.lines().zip(1..) {
-        let Some((_, event)) = line.split_once(LOG_MARK) else { continue };
+        let Some((_, event)) = line.split_once(LOG_MARKER) else { continue };
         let invalid = |why: &str| HistoryError { line: number, why: why.into() };
         let mut reader = Reader::new(event, number);
         let mut field = |what: &str| reader.read()?.ok_or_else(|| invalid(&format!("expected {what}, found the end")));
@@ -137,18 +137,18 @@ fn jepsen(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     Ok(())
 }
 
-fn edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
+fn parse_edn(text: &str, builder: &mut Builder) -> Result<(), HistoryError> {
     let mut reader = Reader::new(text, 1);
-    let mut inside = None;
+    let mut closing_bracket = None;
     loop {
-        match inside {
+        match closing_bracket {
             Some(close) if reader.leave(close)? => {
-                inside = None;
+                closing_bracket = None;
                 continue;
             }
             None => {
-                inside = reader.enter()?;
-                if inside.is_some() {
+                closing_bracket = reader.enter()?;
+                if closing_bracket.is_some() {
                     continue;
                 }
             }
@@ -322,11 +322,11 @@ impl Builder {
             let found = event.kind.content();
             return Err(event.invalid(format!("expected one of :invoke, :ok, :fail and :info, found {found:.60}")));
         }
-        let Some((id, begun)) = self.pending.remove(&process) else {
+        let Some((id, invoked)) = self.pending.remove(&process) else {
             return Err(event.invalid(format!("process {process} ends what it did not begin")));
         };
-        if begun != *function {
-            return Err(event.invalid(format!("process {process} ends :{function}, yet it began :{begun}")));
+        if invoked != *function {
+            return Err(event.invalid(format!("process {process} ends :{function}, yet it began :{invoked}")));
         }
         let outcome = match kind {
             "ok" => {
@@ -345,7 +345,7 @@ impl Builder {
     }
 
     fn finish(mut self, model: Option<Model>) -> (History, Model) {
-        let model = model.unwrap_or_else(|| self.model());
+        let model = model.unwrap_or_else(|| self.detect_model());
         if model == Model::KvAppend {
             for operation in self.history.operations().to_vec() {
                 for key in operation.request.iter().filter_map(Verb::key) {
@@ -356,7 +356,7 @@ impl Builder {
         (self.history, model)
     }
 
-    fn model(&self) -> Model {
+    fn detect_model(&self) -> Model {
         let has = |names: &[&str]| names.iter().any(|name| self.functions.contains(*name));
         if has(&["txn"]) {
             Model::Transactions
@@ -373,7 +373,7 @@ impl Builder {
 }
 
 /// The model of a history in the checker's own format: transactions if any operation has several verbs.
-fn own_model(history: &History) -> Model {
-    let several = history.operations().iter().any(|operation| operation.request.len() > 1);
-    if several { Model::Transactions } else { Model::Kv }
+fn detect_json_model(history: &History) -> Model {
+    let has_transaction = history.operations().iter().any(|operation| operation.request.len() > 1);
+    if has_transaction { Model::Transactions } else { Model::Kv }
 }

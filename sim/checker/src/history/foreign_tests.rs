@@ -23,7 +23,7 @@ fn parses_jepsen_register_log() {
     assert!(check(&history).is_ok(), "{history}");
     let wrong = LOG.replace(":ok\t:read\t4", ":ok\t:read\t3");
     let history = read(&wrong, None, None).unwrap().0;
-    let Verdict::Illegal(illegal) = check(&history) else { panic!("4 is what it reads") };
+    let Verdict::Illegal(illegal) = check(&history) else { panic!("the read must return 4, not 3") };
     assert_eq!(illegal.operations, [0, 1, 3]);
     let picture = picture::draw(&history, &illegal.operations);
     assert_eq!(
@@ -52,41 +52,41 @@ fn failed_cas_means_false_condition_only_in_logs() {
     let maps =
         write(|process, kind, f, value| format!("{{:process {process} :type :{kind} :f :{f} :value {value}}}\n"));
     let log = write(|process, kind, f, value| format!("INFO  jepsen.util - {process}\t:{kind}\t:{f}\t{value}\n"));
-    let checked = [&maps, &log].map(|text| check(&read(text, None, None).unwrap().0).is_ok());
-    assert_eq!(checked, [true, false]);
+    let verdicts = [&maps, &log].map(|text| check(&read(text, None, None).unwrap().0).is_ok());
+    assert_eq!(verdicts, [true, false]);
     // In EDN maps, a failed cas must not have taken effect.
-    let happened = maps.replace(":ok :f :read :value 3", ":ok :f :read :value 4");
-    assert!(!check(&read(&happened, None, None).unwrap().0).is_ok());
+    let cas_took_effect = maps.replace(":ok :f :read :value 3", ":ok :f :read :value 4");
+    assert!(!check(&read(&cas_took_effect, None, None).unwrap().0).is_ok());
 }
 
 #[test]
 fn parses_edn_maps_and_detects_model() {
     let invoke = |process: u64, rest: &str| format!("{{:process {process}, :type :invoke, {rest}}}\n");
     let ok = |process: u64, rest: &str| format!("{{:process {process}, :type :ok, {rest}}}\n");
-    let both = |asked: &str, observed: &str| invoke(0, asked) + &ok(0, observed);
-    let append = both(":f :append, :key \"0\", :value \"x\"", ":f :append, :key \"0\", :value \"x\"");
-    let get = |value: &str| both(":f :get :key \"0\" :value nil", &format!(":f :get :key \"0\" :value {value}"));
+    let call = |request: &str, observed: &str| invoke(0, request) + &ok(0, observed);
+    let append = call(":f :append, :key \"0\", :value \"x\"", ":f :append, :key \"0\", :value \"x\"");
+    let get = |value: &str| call(":f :get :key \"0\" :value nil", &format!(":f :get :key \"0\" :value {value}"));
     let txn =
-        |x: u8| both(":f :txn :value [[:r :x nil] [:w :y 1]]", &format!(":f :txn :value [[:r :x {x}] [:w :y 1]]"));
-    let lock = |kind: &str| both(&format!(":f :{kind} :value nil"), &format!(":f :{kind} :value nil"));
-    for (text, model, good) in [
+        |x: u8| call(":f :txn :value [[:r :x nil] [:w :y 1]]", &format!(":f :txn :value [[:r :x {x}] [:w :y 1]]"));
+    let lock = |kind: &str| call(&format!(":f :{kind} :value nil"), &format!(":f :{kind} :value nil"));
+    for (text, model, is_legal) in [
         (get("\"\"") + &append + &get("\"x\""), Model::KvAppend, true),
         (append.clone() + &append + &get("\"x\""), Model::KvAppend, false),
-        (get("nil") + &append + &both(":f :count", ":f :count :value 1"), Model::Kv, true),
-        (append.clone() + &both(":f :delete :key \"0\"", ":f :delete :key \"0\"") + &get("nil"), Model::Kv, true),
-        (append + &both(":f :count", ":f :count :value 2"), Model::Kv, false),
+        (get("nil") + &append + &call(":f :count", ":f :count :value 1"), Model::Kv, true),
+        (append.clone() + &call(":f :delete :key \"0\"", ":f :delete :key \"0\"") + &get("nil"), Model::Kv, true),
+        (append + &call(":f :count", ":f :count :value 2"), Model::Kv, false),
         (
-            format!("[{}]", both(":f :write :value 1", ":f :write :value 1") + &both(":f :read", ":f :read :value 1")),
+            format!("[{}]", call(":f :write :value 1", ":f :write :value 1") + &call(":f :read", ":f :read :value 1")),
             Model::Register,
             true,
         ),
-        (both(":f :txn :value [[:w :x 7]]", ":f :txn :value [[:w :x 7]]") + &txn(7), Model::Transactions, true),
-        (both(":f :txn :value [[:w :x 7]]", ":f :txn :value [[:w :x 7]]") + &txn(8), Model::Transactions, false),
+        (call(":f :txn :value [[:w :x 7]]", ":f :txn :value [[:w :x 7]]") + &txn(7), Model::Transactions, true),
+        (call(":f :txn :value [[:w :x 7]]", ":f :txn :value [[:w :x 7]]") + &txn(8), Model::Transactions, false),
         (lock("acquire") + &lock("release") + &lock("acquire"), Model::Lock, true),
         (lock("acquire") + &lock("acquire"), Model::Lock, false),
     ] {
         let (history, found) = read(&text, None, None).unwrap_or_else(|error| panic!("{error}\n{text}"));
-        assert_eq!((found, check(&history).is_ok()), (model, good), "{text}");
+        assert_eq!((found, check(&history).is_ok()), (model, is_legal), "{text}");
     }
 }
 

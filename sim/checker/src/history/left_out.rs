@@ -10,7 +10,7 @@ pub struct LeftOut {
 }
 
 impl LeftOut {
-    /// Records the change of a key: whether it existed before, and whether it exists now. Changes must come in order.
+    /// Records a change to a key: whether it existed before, and whether it exists now. Changes must come in order.
     pub fn add(&mut self, revision: u64, existed: bool, exists: bool) {
         let before = self.revisions.last().map_or(0, |(_, keys)| *keys);
         let keys = before + u64::from(exists) - u64::from(existed);
@@ -21,14 +21,14 @@ impl LeftOut {
     }
 
     /// The number of recorded revisions up to this one.
-    fn up_to(&self, revision: u64) -> usize {
+    fn count_up_to(&self, revision: u64) -> usize {
         self.revisions.partition_point(|(other, _)| *other <= revision)
     }
 
     /// Rewrites an outcome to what it would have been without the left-out changes.
     pub fn remove_from(&self, outcome: &mut Outcome) {
         let Outcome::Done { revision: Some(revision), answers } = outcome else { return };
-        let renumber = |revision: &mut u64| *revision -= self.up_to(*revision) as u64;
+        let renumber = |revision: &mut u64| *revision -= self.count_up_to(*revision) as u64;
         let renumber_metadata = |metadata: &mut Metadata| {
             renumber(&mut metadata.created);
             renumber(&mut metadata.modified);
@@ -44,7 +44,7 @@ impl LeftOut {
                 | Answer::Swapped { modified }
                 | Answer::NotSwapped { modified } => modified.iter_mut().for_each(renumber),
                 Answer::Count(count) => {
-                    *count -= self.up_to(*revision).checked_sub(1).map_or(0, |last| self.revisions[last].1);
+                    *count -= self.count_up_to(*revision).checked_sub(1).map_or(0, |last| self.revisions[last].1);
                 }
                 Answer::Missing | Answer::Omitted | Answer::Deleted { .. } | Answer::Error(_) | Answer::Unrecorded => {}
             }
@@ -64,7 +64,7 @@ mod tests {
         left_out.add(2, false, true);
         left_out.add(2, false, true);
         left_out.add(4, true, false);
-        let mut seen = |revision| {
+        let mut corrected = |revision| {
             let answers = vec![Answer::Count(5), Answer::Written { modified: Some(revision) }];
             let mut outcome = Outcome::Done { revision: Some(revision), answers };
             left_out.remove_from(&mut outcome);
@@ -73,6 +73,6 @@ mod tests {
             assert_eq!(revision, modified);
             (revision.unwrap(), count)
         };
-        assert_eq!([1, 3, 5].map(&mut seen), [(1, 5), (2, 3), (3, 4)]);
+        assert_eq!([1, 3, 5].map(&mut corrected), [(1, 5), (2, 3), (3, 4)]);
     }
 }

@@ -186,7 +186,7 @@ pub struct Operation {
     /// Whether the answer is allowed to come from an earlier state. That state must really have existed.
     pub stale: bool,
     pub began: Moment,
-    /// `None` if the operation never ended, as far as is known.
+    /// `None` if no end was recorded.
     pub ended: Option<Moment>,
     pub outcome: Outcome,
 }
@@ -206,7 +206,7 @@ impl Operation {
         !self.request.iter().any(Verb::writes)
     }
 
-    /// The event before which the operation cannot take effect.
+    /// The earliest event at which the operation can take effect.
     pub fn earliest(&self) -> u64 {
         if self.stale { 0 } else { self.began.event }
     }
@@ -220,7 +220,7 @@ impl Operation {
     }
 }
 
-/// A list of operations, sorted by their beginning.
+/// A list of operations, in the order in which they began.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct History {
     operations: Vec<Operation>,
@@ -234,7 +234,7 @@ impl History {
         Self::default()
     }
 
-    /// All operations, sorted by their beginning.
+    /// All operations, in the order in which they began.
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
@@ -254,8 +254,8 @@ impl History {
         self.initial.insert(key, value);
     }
 
-    /// A copy with only the operations `keep`, in ascending order. An operation's outcome becomes unknown if its flag
-    /// in `unknown` is set.
+    /// A copy with only the operations `keep`, which must be in ascending order. An operation's outcome becomes unknown
+    /// if its flag in `unknown` is set.
     pub fn weakened(&self, keep: &[usize], unknown: &[bool]) -> History {
         let weaken = |(id, unknown): (&usize, &bool)| {
             let operation = self.operations[*id].clone();
@@ -278,7 +278,7 @@ impl History {
 
     fn begin(&mut self, time: u64, process: u64, request: Vec<Verb>, stale: bool) -> usize {
         assert!(!request.is_empty(), "an operation asks for something");
-        let began = self.moment(time);
+        let began = self.next_moment(time);
         let outcome = Outcome::Unknown;
         let operation = Operation { process, request, stale, began, ended: None, outcome };
         self.operations.push(operation);
@@ -287,7 +287,7 @@ impl History {
 
     /// Ends operation `id`.
     pub fn end(&mut self, time: u64, id: usize, outcome: Outcome) {
-        let ended = self.moment(time);
+        let ended = self.next_moment(time);
         let operation = &mut self.operations[id];
         assert!(operation.ended.is_none(), "operation {id} ends once");
         operation.ended = Some(ended);
@@ -332,7 +332,7 @@ impl History {
         merged
     }
 
-    fn moment(&mut self, time: u64) -> Moment {
+    fn next_moment(&mut self, time: u64) -> Moment {
         assert!(self.events < u64::from(u32::MAX), "a history has fewer than 2^32 events");
         self.events += 1;
         Moment { event: self.events - 1, time }
@@ -384,7 +384,7 @@ mod tests {
         let merged = History::merge(vec![two, one], &LeftOut::default());
         let [first, second] = merged.operations() else { panic!("two operations") };
         assert_eq!((first.process, second.process), (1, 2));
-        assert!(second.began < first.ended.unwrap(), "a tie is not a precedence");
+        assert!(second.began < first.ended.unwrap(), "operations with equal timestamps are concurrent");
         assert_eq!(first.outcome, Outcome::NotDone);
     }
 }

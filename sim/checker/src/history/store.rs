@@ -54,7 +54,7 @@ pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcom
     let revision = changes(revision);
     let answers = match Reply::decode(reply)? {
         Reply::Outcomes(outcomes) if outcomes.len() == request.len() => {
-            let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| answer(verb, revision, outcome));
+            let answers = request.iter().zip(&outcomes).map(|(verb, outcome)| convert_answer(verb, revision, outcome));
             answers.collect::<Option<_>>().ok_or(DecodeReplyError)?
         }
         Reply::Outcomes(_) => return Err(DecodeReplyError),
@@ -65,7 +65,7 @@ pub fn done(request: &[Verb], revision: Revision, reply: &[u8]) -> Result<Outcom
     Ok(Outcome::Done { revision: Some(revision), answers })
 }
 
-fn answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<Answer> {
+fn convert_answer(verb: &Verb, revision: u64, outcome: &store::OperationReply<'_>) -> Option<Answer> {
     Some(match (verb, outcome) {
         (Verb::Get { .. }, store::OperationReply::Found(found)) => match found.first() {
             Some(pair) => Answer::Value { value: pair.value.into(), metadata: Some(convert_metadata(&pair.metadata)) },
@@ -116,6 +116,6 @@ mod tests {
         let append = Verb::Append { key: Data::from("k"), value: Data::from("v") };
         assert_eq!(encode_request(&[append]), Err(BadRequest::Malformed));
         assert!(done(&[Verb::Count], Revision(1), &[9]).is_err());
-        assert!(done(&[Verb::Count], Revision(1), &[0]).is_err(), "each verb has an outcome");
+        assert!(done(&[Verb::Count], Revision(1), &[0]).is_err(), "a reply needs one outcome per verb");
     }
 }

@@ -9,8 +9,8 @@
 //! A read that may be answered from an earlier state also has `"stale":true` in its first line. Keys that exist from
 //! the beginning come first: `{"event":"initial","key":"k","value":"v"}`.
 //!
-//! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds of
-//! any clock and only informative: the order of the lines is the order of events.
+//! Bytes are written as a string if they are valid UTF-8, otherwise as `{"hex":"00ff"}`. Times are in nanoseconds, from
+//! any clock. They are for information only: the order of the lines defines the order of events.
 
 use super::{Answer, Data, History, Moment, Operation, Outcome, Verb};
 use bytes::Bytes;
@@ -126,8 +126,8 @@ impl std::str::FromStr for History {
                 Line::Info { id, time } => (id, time, Outcome::Unknown),
             };
             let begun = ids.get_mut(&id).ok_or_else(|| invalid(format!("operation {id} ends before it begins")))?;
-            let own = begun.take().ok_or_else(|| invalid(format!("operation {id} ends a second time")))?;
-            history.end(time, own, outcome);
+            let history_id = begun.take().ok_or_else(|| invalid(format!("operation {id} ends a second time")))?;
+            history.end(time, history_id, outcome);
         }
         Ok(history)
     }
@@ -156,14 +156,14 @@ impl<'de> Deserialize<'de> for Data {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Data, D::Error> {
         match DataText::deserialize(deserializer)? {
             DataText::Text(text) => Ok(Data(Bytes::from(text))),
-            DataText::Hex { hex } => unhex(&hex)
+            DataText::Hex { hex } => decode_hex(&hex)
                 .map(|bytes| Data(Bytes::from(bytes)))
                 .ok_or_else(|| serde::de::Error::custom("hex is an even number of hexadecimal digits")),
         }
     }
 }
 
-fn unhex(hex: &str) -> Option<Vec<u8>> {
+fn decode_hex(hex: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let pairs = hex.as_bytes().chunks(2);
     pairs.map(|pair| Some((digit(pair[0])? << 4 | digit(*pair.get(1)?)?) as u8)).collect()
@@ -176,13 +176,13 @@ mod tests {
     fn sample() -> History {
         let mut history = History::new();
         let put = history.invoke(10, 0, vec![Verb::Put { key: "k".into(), value: Data::from(&[0xff, 0][..]) }]);
-        let several = vec![
+        let transaction = vec![
             Verb::Get { key: "k".into() },
             Verb::Cas { key: "k".into(), expected: None, value: "\u{e9}".into() },
             Verb::list("", 3),
             Verb::List { prefix: "".into(), limit: 3, from: "k".into(), keys_only: true },
         ];
-        let several = history.invoke(11, 1, several);
+        let transaction = history.invoke(11, 1, transaction);
         history.end(12, put, Outcome::Done { revision: Some(1), answers: vec![Answer::Written { modified: Some(1) }] });
         let lost = history.invoke(13, 0, vec![Verb::Delete { key: "k".into() }]);
         let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
@@ -193,7 +193,7 @@ mod tests {
             Answer::List { pairs: vec![("k".into(), value(), metadata)], more: false },
             Answer::List { pairs: vec![("k".into(), "".into(), metadata)], more: false },
         ];
-        history.end(14, several, Outcome::Done { revision: Some(1), answers });
+        history.end(14, transaction, Outcome::Done { revision: Some(1), answers });
         history.invoke_stale(15, 2, vec![Verb::Count]);
         history.initially("z".into(), "".into());
         history.end(16, lost, Outcome::NotDone);

@@ -12,7 +12,7 @@ use crate::history::History;
 /// The checking methods that are allowed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
-    /// Zones if they apply, otherwise the search.
+    /// The zones layer if it applies, otherwise the search.
     Any,
     Zones,
     Search,
@@ -43,7 +43,7 @@ pub fn order(history: &History, method: Method, budget: u64) -> Result<(Vec<usiz
     }
     match undecided {
         Some(why) => Err(OrderError::Undecided(why)),
-        None => Ok((join(history, orders), searched)),
+        None => Ok((merge_orders(history, orders), searched)),
     }
 }
 
@@ -74,7 +74,7 @@ fn order_part(
 /// Merges the orders of the parts. Each operation takes effect as soon as it has begun and its predecessors in its part
 /// have taken effect. That moment is before the operation's end, because a part's order never puts A after B if A ended
 /// before B began.
-fn join(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
+fn merge_orders(history: &History, mut orders: Vec<Vec<usize>>) -> Vec<usize> {
     if orders.len() == 1 {
         return orders.remove(0);
     }

@@ -1,7 +1,7 @@
 //! Divides a history into independent parts and interns the keys and values of each.
 //!
 //! Linearizability is local (Herlihy and Wing 1990): a history is linearizable if and only if the operations of each
-//! object are. Each key is an object of its own, unless an operation touches several keys. Then those keys are joined
+//! object are. Each key is a separate object, unless an operation touches several keys. Then those keys are joined
 //! into one object. A count touches all keys, and a list touches those with its prefix.
 
 use super::values::{Interner, Values};
@@ -52,7 +52,7 @@ pub enum Part<'h> {
 pub struct Op {
     /// Its number in the history.
     pub id: usize,
-    /// The event before which the operation cannot take effect.
+    /// The earliest event at which the operation can take effect.
     pub earliest: u64,
     /// The event by which the operation must take effect; `u64::MAX` if it need not take effect.
     pub deadline: u64,
@@ -77,7 +77,7 @@ impl Op {
 
 /// Operations on a set of keys that no other operation touches.
 pub struct Component<'h> {
-    /// Sorted by their beginning.
+    /// The operations in the order in which they began.
     pub ops: Vec<Op>,
     pub parts: Vec<Part<'h>>,
     /// The possible values of keys.
@@ -97,18 +97,19 @@ pub fn divide(history: &History) -> Result<Vec<Component<'_>>, String> {
         Outcome::NotDone => false,
     };
     let mut keys = Keys::new(history);
-    let mut of = Vec::with_capacity(operations.len());
+    let mut operation_keys = Vec::with_capacity(operations.len());
     for operation in operations {
-        of.push(if is_relevant(operation) { keys.of(operation)? } else { NONE });
+        operation_keys.push(if is_relevant(operation) { keys.add_operation(operation)? } else { NONE });
     }
     keys.check_reply_size()?;
     let key_groups = keys.groups();
     if key_groups.len() == 1 {
-        let ids: Vec<u32> = (0..of.len() as u32).filter(|id| of[*id as usize] != NONE).collect();
+        let ids: Vec<u32> =
+            (0..operation_keys.len() as u32).filter(|id| operation_keys[*id as usize] != NONE).collect();
         return Ok(vec![compile(history, &keys, &key_groups[0], &ids)]);
     }
     let mut ids = vec![Vec::new(); key_groups.len()];
-    for (id, key) in of.into_iter().enumerate().filter(|(_, key)| *key != NONE) {
+    for (id, key) in operation_keys.into_iter().enumerate().filter(|(_, key)| *key != NONE) {
         ids[keys.group[key as usize] as usize].push(id as u32);
     }
     let parts = key_groups.iter().zip(&ids).filter(|(_, ids)| !ids.is_empty());
@@ -125,9 +126,9 @@ struct Keys<'h> {
     position: Vec<u32>,
     prefixes: Vec<&'h Data>,
     has_count: bool,
-    /// The size in bytes of the longest value written and of the longest key, and the maximum number of verbs in an
-    /// operation.
+    /// The size in bytes of the longest value written and of the longest key.
     longest: (usize, usize),
+    /// The maximum number of verbs in an operation.
     verbs: usize,
 }
 
@@ -144,13 +145,13 @@ impl<'h> Keys<'h> {
             verbs: 0,
         };
         for (key, value) in history.initial() {
-            keys.key(key);
+            keys.intern(key);
             keys.longest.0 = keys.longest.0.max(value.0.len());
         }
         keys
     }
 
-    fn key(&mut self, key: &'h Data) -> u32 {
+    fn intern(&mut self, key: &'h Data) -> u32 {
         let number = self.names.intern(0, &key.0);
         if number as usize == self.parents.len() {
             self.parents.push(number);
@@ -160,7 +161,7 @@ impl<'h> Keys<'h> {
     }
 
     /// Joins the keys of an operation and returns one of them. A count is assigned to the first key.
-    fn of(&mut self, operation: &'h Operation) -> Result<u32, String> {
+    fn add_operation(&mut self, operation: &'h Operation) -> Result<u32, String> {
         if let Outcome::Done { answers, .. } = &operation.outcome
             && answers.iter().any(|answer| matches!(answer, Answer::Omitted))
         {
@@ -179,13 +180,13 @@ impl<'h> Keys<'h> {
                 Verb::List { prefix, .. } => Some(prefix),
                 _ => verb.key(),
             };
-            let Some(key) = key.map(|key| self.key(key)) else { continue };
+            let Some(key) = key.map(|key| self.intern(key)) else { continue };
             if first == NONE {
                 first = key;
             }
             self.join(first, key);
         }
-        Ok(if first == NONE { self.first() } else { first })
+        Ok(if first == NONE { self.first_key() } else { first })
     }
 
     /// Checks that no reply can have been truncated for lack of space, because truncation is not modelled here.
@@ -201,7 +202,7 @@ impl<'h> Keys<'h> {
     }
 
     /// Returns the first key. If the history has none, adds one that no operation touches.
-    fn first(&mut self) -> u32 {
+    fn first_key(&mut self) -> u32 {
         if self.parents.is_empty() {
             self.names.intern(0, b"");
             self.parents.push(0);
@@ -273,7 +274,7 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
     let mut values = Values::new(group.len());
     let mut appends = false;
     for &id in ids {
-        appends |= observe(&operations[id as usize], keys, &mut values);
+        appends |= collect_observed(&operations[id as usize], keys, &mut values);
     }
     if appends {
         values.sort();
@@ -299,7 +300,7 @@ fn compile<'h>(history: &'h History, keys: &Keys<'h>, group: &[u32], ids: &[u32]
 }
 
 /// Collects the values that an operation observed or might observe. Returns whether the operation appends.
-fn observe<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut Values<'h>) -> bool {
+fn collect_observed<'h>(operation: &'h Operation, keys: &Keys<'h>, values: &mut Values<'h>) -> bool {
     let mut appends = false;
     for (at, verb) in operation.request.iter().enumerate() {
         match verb {
@@ -342,9 +343,9 @@ impl<'h> Compiler<'_, 'h> {
         if observed.is_some_and(|observed| observed.len() != operation.request.len()) {
             self.parts.push(Part::Key(0, Action::Never));
         } else {
-            let alone = observed.is_none() && operation.request.len() == 1;
+            let is_optional = observed.is_none() && operation.request.len() == 1;
             for (at, verb) in operation.request.iter().enumerate() {
-                let part = self.part(verb, observed.map_or(&Answer::Unrecorded, |observed| &observed[at]), alone);
+                let part = self.part(verb, observed.map_or(&Answer::Unrecorded, |observed| &observed[at]), is_optional);
                 self.parts.push(part);
             }
         }
@@ -367,7 +368,7 @@ impl<'h> Compiler<'_, 'h> {
         }
     }
 
-    fn part(&mut self, verb: &'h Verb, answer: &'h Answer, optional: bool) -> Part<'h> {
+    fn part(&mut self, verb: &'h Verb, answer: &'h Answer, is_optional: bool) -> Part<'h> {
         if let Verb::List { prefix, limit, from, keys_only } = verb {
             return self.list(prefix, *limit, from, *keys_only, answer);
         }
@@ -401,7 +402,7 @@ impl<'h> Compiler<'_, 'h> {
                     Answer::NotSwapped { .. } => Action::IsNot(expected),
                     // An operation with an unknown outcome can be left out wherever it would change nothing, so it is
                     // always treated as a successful swap.
-                    Answer::Unrecorded if optional => Action::Swap(expected, value),
+                    Answer::Unrecorded if is_optional => Action::Swap(expected, value),
                     Answer::Unrecorded => Action::MaybeSwap(expected, value),
                     _ => Action::Never,
                 }
@@ -418,8 +419,8 @@ impl<'h> Compiler<'_, 'h> {
         let group = self.keys.group[self.keys.names.find(0, &prefix.0).expect("prefixes are keys") as usize];
         let names = self.keys.names.entries();
         let is_in_range = |name: &[u8]| name.starts_with(&prefix.0) && *name >= from.0[..];
-        let inside = (0..names.len()).filter(|key| self.keys.group[*key] == group && is_in_range(names[*key].1));
-        let positions = inside.map(|key| self.keys.position[key]);
+        let keys_in_range = (0..names.len()).filter(|key| self.keys.group[*key] == group && is_in_range(names[*key].1));
+        let positions = keys_in_range.map(|key| self.keys.position[key]);
         let (from, to) = positions.fold((NONE, 0), |(from, to), position| (from.min(position), to.max(position + 1)));
         let mut listed = Vec::with_capacity(pairs.len());
         for (key, value, _) in pairs {
@@ -467,11 +468,11 @@ impl<'h> Classes<'h> {
             let size = (self.table.len() * 2).max(64);
             let old = std::mem::replace(&mut self.table, vec![(NONE, NONE, NONE); size]);
             for entry in old.into_iter().filter(|entry| entry.2 != NONE) {
-                let at = self.position(entry.0, entry.1);
+                let at = self.find_slot(entry.0, entry.1);
                 self.table[at] = entry;
             }
         }
-        let at = self.position(seen, written);
+        let at = self.find_slot(seen, written);
         if self.table[at].2 == NONE {
             self.table[at] = (seen, written, self.count);
             self.count += 1;
@@ -480,7 +481,7 @@ impl<'h> Classes<'h> {
         self.table[at].2
     }
 
-    fn position(&self, seen: u32, written: u32) -> usize {
+    fn find_slot(&self, seen: u32, written: u32) -> usize {
         let mask = self.table.len() - 1;
         let hash = (u64::from(seen) << 32 | u64::from(written)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let mut at = hash as usize & mask;

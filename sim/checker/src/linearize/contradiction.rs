@@ -27,23 +27,23 @@ const STATES_MAX: usize = 20_000;
 /// Finds a small set of operations that contradict each other. `blamed` are the operations at which the search failed.
 pub fn shrink(history: &History, blamed: &[usize], layer: Layer) -> Illegal {
     let deadline = blamed.iter().map(|id| history.operations()[*id].deadline()).max().unwrap_or(u64::MAX);
-    let mut early = Reduction::new(history);
-    early.attempt(|state| {
-        let late = |id: &usize| history.operations()[*id].earliest() > deadline;
-        (0..state.len()).filter(late).for_each(|id| state[id] = Inclusion::Out)
+    let mut base = Reduction::new(history);
+    base.attempt(|state| {
+        let begins_later = |id: &usize| history.operations()[*id].earliest() > deadline;
+        (0..state.len()).filter(begins_later).for_each(|id| state[id] = Inclusion::Out)
     });
     // Operations that end after the point of failure contribute little.
-    early.attempt(|state| weaken(history, state, |operation| operation.deadline() > deadline));
+    base.attempt(|state| weaken(history, state, |operation| operation.deadline() > deadline));
     let mut smallest: Option<Reduction<'_>> = None;
     for order in [RemovalOrder::Early, RemovalOrder::Late, RemovalOrder::Reads, RemovalOrder::Writes] {
-        let mut reduction = Reduction { history, state: early.state.clone(), work: early.work };
+        let mut reduction = Reduction { history, state: base.state.clone(), work: base.work };
         reduction.reduce(order);
-        early.work = reduction.work;
-        if smallest.as_ref().is_none_or(|smallest| reduction.weight() < smallest.weight()) {
+        base.work = reduction.work;
+        if smallest.as_ref().is_none_or(|smallest| reduction.size() < smallest.size()) {
             smallest = Some(reduction);
         }
     }
-    smallest.unwrap_or(early).finish(layer)
+    smallest.unwrap_or(base).finish(layer)
 }
 
 /// The order in which operations are removed.
@@ -77,9 +77,9 @@ fn weaker(operation: &Operation) -> Inclusion {
     }
 }
 
-fn weaken(history: &History, state: &mut [Inclusion], which: impl Fn(&Operation) -> bool) {
+fn weaken(history: &History, state: &mut [Inclusion], is_selected: impl Fn(&Operation) -> bool) {
     for (state, operation) in state.iter_mut().zip(history.operations()) {
-        if *state == Inclusion::Whole && which(operation) {
+        if *state == Inclusion::Whole && is_selected(operation) {
             *state = weaker(operation);
         }
     }
@@ -104,8 +104,8 @@ impl<'h> Reduction<'h> {
     /// Removes as much as possible, first in large groups, then one by one.
     fn reduce(&mut self, order: RemovalOrder) {
         let history = self.history;
-        let mut size = self.state.len().next_power_of_two();
-        while size > 0 && self.work < WORK_MAX {
+        let mut chunk_size = self.state.len().next_power_of_two();
+        while chunk_size > 0 && self.work < WORK_MAX {
             let mut whole: Vec<usize> =
                 (0..self.state.len()).filter(|id| self.state[*id] == Inclusion::Whole).collect();
             let writes = |id: &usize| weaker(&history.operations()[*id]) == Inclusion::Unknown;
@@ -115,18 +115,18 @@ impl<'h> Reduction<'h> {
                 RemovalOrder::Reads => whole.sort_by_key(writes),
                 RemovalOrder::Writes => whole.sort_by_key(|id| !writes(id)),
             }
-            for chunk in whole.chunks(size) {
+            for chunk in whole.chunks(chunk_size) {
                 if self.work < WORK_MAX {
                     self.attempt(|state| chunk.iter().for_each(|id| state[*id] = weaker(&history.operations()[*id])));
                 }
             }
-            size /= 2;
+            chunk_size /= 2;
         }
     }
 
     /// The size of the contradiction: first the number of operations, then the number of those with a known outcome.
-    fn weight(&self) -> (usize, usize) {
-        let count = |which: Inclusion| self.state.iter().filter(|state| **state == which).count();
+    fn size(&self) -> (usize, usize) {
+        let count = |inclusion: Inclusion| self.state.iter().filter(|state| **state == inclusion).count();
         (count(Inclusion::Whole) + count(Inclusion::Unknown), count(Inclusion::Whole))
     }
 
@@ -142,26 +142,26 @@ impl<'h> Reduction<'h> {
     }
 
     fn build(&self, state: &[Inclusion]) -> (History, Vec<usize>) {
-        let left: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
+        let kept: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
         let unknown = |id: &usize| state[*id] == Inclusion::Unknown;
-        (self.history.weakened(&left, &left.iter().map(unknown).collect::<Vec<_>>()), left)
+        (self.history.weakened(&kept, &kept.iter().map(unknown).collect::<Vec<_>>()), kept)
     }
 
     fn finish(self, layer: Layer) -> Illegal {
         let (shrunk, operations) = self.build(&self.state);
         let unknown = self.state.iter().filter(|state| **state == Inclusion::Unknown).count();
-        let confirmed = match naive::order_within(&shrunk, STATES_MAX) {
+        let finding = match naive::order_within(&shrunk, STATES_MAX) {
             Err(naive::OrderError::Illegal(_)) => "no order of these operations explains their answers",
             Err(naive::OrderError::Undecided(_)) => {
                 "no order of these operations explains their answers, according to the search alone"
             }
             Ok(order) => panic!("a search found no order, yet there is {order:?} of\n{shrunk}"),
         };
-        let more = match unknown {
+        let caveat = match unknown {
             0 => String::new(),
             _ => format!(", even if {unknown} of them took effect at any time after their begin or never"),
         };
-        Illegal { operations, why: format!("{confirmed}{more}, whatever the others do"), layer }
+        Illegal { operations, why: format!("{finding}{caveat}, whatever the others do"), layer }
     }
 }
 

@@ -46,16 +46,16 @@ impl Demand {
             is_register: component.is_register,
             appends: component.values.appends(),
         };
-        let mut touched = Vec::new();
+        let mut written_keys = Vec::new();
         for (at, op) in component.ops.iter().enumerate() {
-            touched.clear();
+            written_keys.clear();
             let parts = &component.parts[op.parts.0 as usize..op.parts.1 as usize];
             let begin = demand.values.len();
-            parts.iter().for_each(|part| demand.add_reads(part, &mut touched));
+            parts.iter().for_each(|part| demand.add_reads(part, &mut written_keys));
             let middle = demand.values.len();
-            parts.iter().for_each(|part| demand.writes(part, &component.values));
+            parts.iter().for_each(|part| demand.add_writes(part, &component.values));
             let end = demand.values.len();
-            parts.iter().for_each(|part| demand.writes_any(part, &component.values));
+            parts.iter().for_each(|part| demand.add_wildcards(part, &component.values));
             demand.ranges.push([begin as u32, middle as u32, end as u32]);
             for position in begin..middle {
                 let value = demand.values[position] as usize;
@@ -74,10 +74,10 @@ impl Demand {
     }
 
     /// Adds the values that a verb must observe, except those written earlier by the same operation.
-    fn add_reads(&mut self, part: &Part<'_>, touched: &mut Vec<u32>) {
+    fn add_reads(&mut self, part: &Part<'_>, written_keys: &mut Vec<u32>) {
         match part {
             Part::Key(key, action) => {
-                if touched.contains(key) {
+                if written_keys.contains(key) {
                     return;
                 }
                 match action {
@@ -87,18 +87,18 @@ impl Demand {
                     _ => {}
                 }
                 if !matches!(action, Action::Nothing | Action::Is(_) | Action::IsNot(_)) {
-                    touched.push(*key);
+                    written_keys.push(*key);
                 }
             }
             Part::List { pairs, .. } => {
-                let seen = pairs.iter().filter(|(key, value)| *value != NONE && !touched.contains(key));
+                let seen = pairs.iter().filter(|(key, value)| *value != NONE && !written_keys.contains(key));
                 self.values.extend(seen.map(|(_, value)| *value));
             }
             Part::Count(_) => {}
         }
     }
 
-    fn writes(&mut self, part: &Part<'_>, values: &Values<'_>) {
+    fn add_writes(&mut self, part: &Part<'_>, values: &Values<'_>) {
         let Part::Key(key, action) = part else { return };
         let value = match action {
             Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => *value,
@@ -119,9 +119,9 @@ impl Demand {
         to - from > REACH_MAX || value == Values::missing(values.reach(value).0)
     }
 
-    fn writes_any(&mut self, part: &Part<'_>, values: &Values<'_>) {
+    fn add_wildcards(&mut self, part: &Part<'_>, values: &Values<'_>) {
         let Part::Key(key, action) = part else { return };
-        let wildcards = match action {
+        let is_wildcard = match action {
             Action::Put(value) | Action::Swap(_, value) | Action::MaybeSwap(_, value) => {
                 self.appends && self.is_wildcard(*value, values)
             }
@@ -130,7 +130,7 @@ impl Demand {
             Action::Append(_) => !self.is_register,
             _ => false,
         };
-        if wildcards {
+        if is_wildcard {
             self.values.push(*key);
         }
     }
@@ -139,16 +139,16 @@ impl Demand {
     pub fn flip(&mut self, op: usize, taken: bool, known: bool) {
         let [begin, middle, end] = self.ranges[op];
         let next = self.ranges[op + 1][0];
-        let step = |count: &mut u32| *count = if taken { *count - 1 } else { *count + 1 };
+        let adjust = |count: &mut u32| *count = if taken { *count - 1 } else { *count + 1 };
         for position in begin..middle {
             let value = self.values[position as usize] as usize;
-            step(&mut self.soft[value]);
+            adjust(&mut self.soft[value]);
             if known {
-                step(&mut self.hard[value]);
+                adjust(&mut self.hard[value]);
             }
         }
-        (middle..end).for_each(|position| step(&mut self.supply[self.values[position as usize] as usize]));
-        (end..next).for_each(|position| step(&mut self.wildcards[self.values[position as usize] as usize]));
+        (middle..end).for_each(|position| adjust(&mut self.supply[self.values[position as usize] as usize]));
+        (end..next).for_each(|position| adjust(&mut self.wildcards[self.values[position as usize] as usize]));
     }
 
     /// Records that an operation with a known outcome might have taken effect silently (see the module `search`), so it
@@ -184,7 +184,7 @@ impl Demand {
         if self.is_register { 0 } else { values.key(value) as usize }
     }
 
-    /// Whether replacing one value by another leaves an operation without the value that it must observe.
+    /// Whether replacing `old` with `new` leaves an operation without the value that it must observe.
     pub fn is_lost(&self, values: &Values<'_>, old: u32, new: u32) -> bool {
         let lost = |value: u32| {
             self.hard.get(value as usize).is_some_and(|hard| *hard > 0) && self.supply[value as usize] == 0
@@ -201,10 +201,10 @@ impl Demand {
         lost(old) && old == Values::missing(key) || positions.any(|position| lost(values.whole(key)[position as usize]))
     }
 
-    /// The earliest deadline, from `now` on, of an operation that must observe a value.
+    /// The earliest deadline, at or after `now`, among the operations that must observe `value`.
     pub fn earliest_deadline(&self, value: usize, now: u64, is_taken: impl Fn(usize) -> bool) -> u64 {
         let first = self.lists.partition_point(|entry| (entry.0, entry.1) < (value as u32, now));
-        let here = self.lists[first..].iter().take_while(|entry| entry.0 == value as u32);
-        here.take(8).find(|entry| !is_taken(entry.2 as usize)).map_or(u64::MAX, |entry| entry.1)
+        let of_value = self.lists[first..].iter().take_while(|entry| entry.0 == value as u32);
+        of_value.take(8).find(|entry| !is_taken(entry.2 as usize)).map_or(u64::MAX, |entry| entry.1)
     }
 }

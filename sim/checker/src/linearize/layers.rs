@@ -8,7 +8,7 @@ use super::{
 };
 use crate::history::Data;
 
-/// Generates the request with a given number.
+/// Generates a request, given its sequence number.
 type RequestGenerator = fn(&mut Random, usize) -> Vec<Verb>;
 
 /// The models, each with a generator of requests.
@@ -21,66 +21,66 @@ const MODELS: [(&str, RequestGenerator); 6] = [
     ("locks", lock),
 ];
 
-fn key(draw: &mut Random, keys: usize) -> Data {
-    Data::from(["a", "b", "c"][draw.below(keys)])
+fn key(random: &mut Random, keys: usize) -> Data {
+    Data::from(["a", "b", "c"][random.below(keys)])
 }
 
-fn small(draw: &mut Random) -> Data {
-    Data::from(["0", "1", "2"][draw.below(3)])
+fn small(random: &mut Random) -> Data {
+    Data::from(["0", "1", "2"][random.below(3)])
 }
 
-fn register(draw: &mut Random, _: usize) -> Vec<Verb> {
+fn register(random: &mut Random, _: usize) -> Vec<Verb> {
     let key = Data::from("r");
-    vec![match draw.below(3) {
+    vec![match random.below(3) {
         0 => Verb::Get { key },
-        1 => Verb::Put { key, value: small(draw) },
-        _ => Verb::Cas { key, expected: (!draw.percent(25)).then(|| small(draw)), value: small(draw) },
+        1 => Verb::Put { key, value: small(random) },
+        _ => Verb::Cas { key, expected: (!random.percent(25)).then(|| small(random)), value: small(random) },
     }]
 }
 
-fn unique_writes(draw: &mut Random, number: usize) -> Vec<Verb> {
-    let key = key(draw, 2);
-    vec![match draw.percent(50) {
+fn unique_writes(random: &mut Random, number: usize) -> Vec<Verb> {
+    let key = key(random, 2);
+    vec![match random.percent(50) {
         true => Verb::Get { key },
         false => Verb::Put { key, value: Data::from(&*format!("v{number}")) },
     }]
 }
 
-fn kv(draw: &mut Random, number: usize) -> Vec<Verb> {
-    let key = key(draw, 3);
-    vec![match draw.below(10) {
+fn kv(random: &mut Random, number: usize) -> Vec<Verb> {
+    let key = key(random, 3);
+    vec![match random.below(10) {
         0..3 => {
-            Verb::Put { key, value: if draw.percent(50) { small(draw) } else { Data::from(&*format!("{number}")) } }
+            Verb::Put { key, value: if random.percent(50) { small(random) } else { Data::from(&*format!("{number}")) } }
         }
         3 => Verb::Delete { key },
         4 => Verb::Exists { key },
-        5 if draw.percent(60) => Verb::Count,
-        5 => list(draw, key),
-        6 => Verb::Cas { key, expected: (!draw.percent(40)).then(|| small(draw)), value: small(draw) },
+        5 if random.percent(60) => Verb::Count,
+        5 => list(random, key),
+        6 => Verb::Cas { key, expected: (!random.percent(40)).then(|| small(random)), value: small(random) },
         _ => Verb::Get { key },
     }]
 }
 
-fn appends(draw: &mut Random, number: usize) -> Vec<Verb> {
-    let key = key(draw, 2);
-    let value = if draw.percent(40) { small(draw) } else { Data::from(&*format!("{number}.")) };
-    vec![match draw.below(8) {
+fn appends(random: &mut Random, number: usize) -> Vec<Verb> {
+    let key = key(random, 2);
+    let value = if random.percent(40) { small(random) } else { Data::from(&*format!("{number}.")) };
+    vec![match random.below(8) {
         0..3 => Verb::Append { key, value },
         3 => Verb::Put { key, value },
-        4 if draw.percent(50) => Verb::Delete { key },
-        5 if draw.percent(30) => Verb::Count,
+        4 if random.percent(50) => Verb::Delete { key },
+        5 if random.percent(30) => Verb::Count,
         _ => Verb::Get { key },
     }]
 }
 
-fn transaction(draw: &mut Random, number: usize) -> Vec<Verb> {
-    let of = if draw.percent(20) { appends } else { kv };
-    (0..1 + draw.below(3)).flat_map(|position| of(draw, number * 4 + position)).collect()
+fn transaction(random: &mut Random, number: usize) -> Vec<Verb> {
+    let generator = if random.percent(20) { appends } else { kv };
+    (0..1 + random.below(3)).flat_map(|position| generator(random, number * 4 + position)).collect()
 }
 
-fn lock(draw: &mut Random, _: usize) -> Vec<Verb> {
-    let key = key(draw, 2);
-    vec![match draw.percent(50) {
+fn lock(random: &mut Random, _: usize) -> Vec<Verb> {
+    let key = key(random, 2);
+    vec![match random.percent(50) {
         true => Verb::Cas { key, expected: None, value: "held".into() },
         false => Verb::Delete { key },
     }]
@@ -106,14 +106,14 @@ fn every_layer_agrees_with_the_naive_one() {
     for seed in 0..count {
         let model = seed as usize % MODELS.len();
         let mut sample = Sample::of(seed, 3 + (seed / 6) as usize % 9, MODELS[model].1);
-        let mut draw = Random::new(!seed);
-        let falsified = draw.percent(60);
-        if falsified {
-            let mutation = MUTATIONS[draw.below(MUTATIONS.len())];
-            let _ = mutation.apply(&mut sample, &mut draw);
+        let mut random = Random::new(!seed);
+        let is_mutated = random.percent(60);
+        if is_mutated {
+            let mutation = MUTATIONS[random.below(MUTATIONS.len())];
+            let _ = mutation.apply(&mut sample, &mut random);
         }
         let (history, executed) = without_revisions(&sample).history();
-        compare(&history, &executed, falsified, &mut tallies[model]);
+        compare(&history, &executed, is_mutated, &mut tallies[model]);
     }
     for ((name, _), Tally { legal, illegal, undecided, zones }) in MODELS.iter().zip(&tallies) {
         println!("{name}: {legal} legal, {illegal} illegal, {undecided} undecided, {zones} by zones");
@@ -123,7 +123,7 @@ fn every_layer_agrees_with_the_naive_one() {
     assert!(tallies[1].zones > 0 && tallies[0].zones > 0);
 }
 
-fn compare(history: &History, executed: &[usize], falsified: bool, tally: &mut Tally) {
+fn compare(history: &History, executed: &[usize], is_mutated: bool, tally: &mut Tally) {
     let legal = match naive::order(history) {
         Ok(_) => true,
         Err(naive::OrderError::Illegal(_)) => false,
@@ -132,7 +132,7 @@ fn compare(history: &History, executed: &[usize], falsified: bool, tally: &mut T
             return;
         }
     };
-    assert!(legal || falsified, "an atomic object did this\n{history}");
+    assert!(legal || is_mutated, "an unmutated history must be legal\n{history}");
     for method in [Method::Search, Method::Zones, Method::Any] {
         match blackbox::order(history, method, u64::MAX) {
             Ok((order, _)) => {
@@ -161,28 +161,28 @@ fn removing_unobservable_writes_keeps_the_verdict() {
     for seed in 0..12_000 {
         let (_, generator) = MODELS[seed as usize % MODELS.len()];
         let mut sample = Sample::of(seed, 4 + (seed / 6) as usize % 8, generator);
-        let mut draw = Random::new(!seed);
-        let _ = MUTATIONS[draw.below(MUTATIONS.len())].apply(&mut sample, &mut draw);
+        let mut random = Random::new(!seed);
+        let _ = MUTATIONS[random.below(MUTATIONS.len())].apply(&mut sample, &mut random);
         let (history, _) = without_revisions(&sample).history();
-        let share = draw.below(80);
+        let unknown_percent = random.below(80);
         let state = |operation: &Operation| match &operation.outcome {
             Outcome::NotDone => Inclusion::Out,
-            Outcome::Done { .. } if !draw.percent(share) => Inclusion::Whole,
+            Outcome::Done { .. } if !random.percent(unknown_percent) => Inclusion::Whole,
             _ if operation.is_read() => Inclusion::Out,
             _ => Inclusion::Unknown,
         };
-        let whole: Vec<Inclusion> = history.operations().iter().map(state).collect();
-        let mut less = whole.clone();
-        leave_out_unseen(&history, &mut less);
+        let original: Vec<Inclusion> = history.operations().iter().map(state).collect();
+        let mut reduced = original.clone();
+        leave_out_unseen(&history, &mut reduced);
         let is_legal = |state: &[Inclusion]| {
             let kept: Vec<usize> = (0..state.len()).filter(|id| state[*id] != Inclusion::Out).collect();
             let unknown: Vec<bool> = kept.iter().map(|id| state[*id] == Inclusion::Unknown).collect();
             naive::order(&history.weakened(&kept, &unknown)).is_ok()
         };
-        let legal = is_legal(&whole);
-        assert_eq!(is_legal(&less), legal, "seed {seed}: {whole:?}, then {less:?}\n{history}");
+        let legal = is_legal(&original);
+        assert_eq!(is_legal(&reduced), legal, "seed {seed}: {original:?}, then {reduced:?}\n{history}");
         illegal += u32::from(!legal);
-        left_out += u32::from(whole != less);
+        left_out += u32::from(original != reduced);
     }
     assert!(left_out > 1000 && illegal > 500, "{left_out} with something left out, {illegal} illegal");
 }

@@ -123,8 +123,8 @@ struct Described<'a>(&'a Operation);
 impl fmt::Display for Described<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Operation { process, request, stale, began, ended, outcome } = self.0;
-        let how = if *stale { ", however old," } else { "" };
-        write!(f, "process {process} asks {request:?}{how} at event {}", began.event)?;
+        let staleness = if *stale { ", however old," } else { "" };
+        write!(f, "process {process} asks {request:?}{staleness} at event {}", began.event)?;
         match outcome {
             Outcome::Done { revision, answers } => write!(f, ", answered {answers:?}")
                 .and_then(|()| revision.map_or(Ok(()), |revision| write!(f, " of revision {revision}")))?,
@@ -151,10 +151,10 @@ pub fn narrow(history: &History, illegal: Illegal) -> Illegal {
     }
 }
 
-/// Checks a history without reducing a contradiction. A rejection only names the point beyond which no order exists.
+/// Like [`check`], but does not reduce a contradiction: a rejection only names the point where every order gets stuck.
 pub fn decide(history: &History) -> Verdict {
     let undecided = match revision::order(history) {
-        Ok(order) => return certified(history, Layer::Revision, order),
+        Ok(order) => return certified_verdict(history, Layer::Revision, order),
         Err(revision::OrderError::Illegal(illegal)) => return Verdict::Illegal(illegal),
         Err(revision::OrderError::Undecided(why)) => why,
     };
@@ -184,9 +184,9 @@ fn has_revisions(history: &History) -> bool {
 }
 
 /// Checks a history using the order in which the cluster executed requests, given as numbers of operations. If that
-/// order does not replay, the history is checked on its own, because another order may still be valid.
+/// order does not replay, the history is checked without it, because another order may still be valid.
 pub fn check_with_witness(history: &History, executed: &[usize]) -> Verdict {
-    // Usually every operation that is done was executed through the log.
+    // Usually every *done* operation was executed through the log.
     if executed.len() == history.operations().len() && certify(history, executed).is_ok() {
         return Verdict::Ok { layer: Layer::Witness, order: executed.to_vec() };
     }
@@ -197,8 +197,8 @@ pub fn check_with_witness(history: &History, executed: &[usize]) -> Verdict {
     check(history)
 }
 
-/// Replays the order found by a layer.
-fn certified(history: &History, layer: Layer, order: Vec<usize>) -> Verdict {
+/// Replays the order found by a layer and returns the verdict. Panics if the order does not replay.
+fn certified_verdict(history: &History, layer: Layer, order: Vec<usize>) -> Verdict {
     match certify(history, &order) {
         Ok(()) => Verdict::Ok { layer, order },
         Err(illegal) => panic!("the {layer} layer gave an order that does not replay: {}", illegal.describe(history)),
@@ -294,14 +294,14 @@ impl<'a> Replay<'a> {
         let operation = &self.history.operations()[id];
         self.steps += 1;
         self.store.perform(&operation.request, &mut self.answers, &mut self.undo);
-        let fitting = match &operation.outcome {
+        let is_match = match &operation.outcome {
             Outcome::Done { revision, answers } => {
                 revision.is_none_or(|revision| revision == self.store.revision())
                     && fits(&self.answers, answers, revision.is_some())
             }
             Outcome::NotDone | Outcome::Unknown => true,
         };
-        if fitting {
+        if is_match {
             return Ok(());
         }
         Err(Mismatch { id, revision: self.store.revision(), answers: self.answers.clone() })
@@ -314,12 +314,12 @@ impl Mismatch {
         let operations = history.operations();
         let mut keys: BTreeSet<_> = operations[self.id].request.iter().filter_map(Verb::key).collect();
         let mut involved = Vec::new();
-        for &id in before.iter().rev().filter(|id| changed(&operations[**id])) {
-            let mut hit = false;
+        for &id in before.iter().rev().filter(|id| may_have_changed(&operations[**id])) {
+            let mut wrote_key = false;
             for key in operations[id].request.iter().filter(|verb| verb.writes()).filter_map(Verb::key) {
-                hit |= keys.remove(key);
+                wrote_key |= keys.remove(key);
             }
-            if hit {
+            if wrote_key {
                 involved.push(id);
             }
         }
@@ -335,7 +335,7 @@ impl Mismatch {
 }
 
 /// Whether an operation changed something, or may have.
-fn changed(operation: &Operation) -> bool {
+fn may_have_changed(operation: &Operation) -> bool {
     match &operation.outcome {
         Outcome::Done { answers, .. } => answers.iter().any(|answer| answer.changed() || *answer == Answer::Unrecorded),
         Outcome::Unknown => true,

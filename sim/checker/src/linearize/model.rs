@@ -50,7 +50,7 @@ impl Store {
         let revision = self.revision + 1;
         let mut bytes_left = REPLY_BYTES_MAX;
         for verb in request {
-            let answer = self.verb(verb, revision, &mut bytes_left, undo);
+            let answer = self.perform_verb(verb, revision, &mut bytes_left, undo);
             if answer.changed() {
                 self.revision = revision;
             }
@@ -69,18 +69,18 @@ impl Store {
         self.revision = revision;
     }
 
-    fn verb(&mut self, verb: &Verb, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> Answer {
+    fn perform_verb(&mut self, verb: &Verb, revision: u64, bytes_left: &mut usize, undo: &mut Vec<Change>) -> Answer {
         match verb {
             Verb::Get { key } => match self.entries.get(key) {
                 None => Answer::Missing,
-                Some(KeyState { value, metadata }) if take(bytes_left, key.0.len() + value.0.len()) => {
+                Some(KeyState { value, metadata }) if reserve(bytes_left, key.0.len() + value.0.len()) => {
                     Answer::Value { value: value.clone(), metadata: Some(*metadata) }
                 }
                 Some(_) => Answer::Omitted,
             },
             Verb::Exists { key } => {
                 let modified = self.modified(key);
-                if modified.is_some() && !take(bytes_left, key.0.len()) {
+                if modified.is_some() && !reserve(bytes_left, key.0.len()) {
                     return Answer::Omitted;
                 }
                 Answer::Exists { there: modified.is_some(), modified }
@@ -92,9 +92,9 @@ impl Store {
                 Answer::Written { modified: Some(revision) }
             }
             Verb::Append { key, value } => {
-                let mut whole = self.entries.get(key).map_or(Vec::new(), |entry| entry.value.0.to_vec());
-                whole.extend_from_slice(&value.0);
-                self.put(key, &Data(whole.into()), revision, undo);
+                let mut appended = self.entries.get(key).map_or(Vec::new(), |entry| entry.value.0.to_vec());
+                appended.extend_from_slice(&value.0);
+                self.put(key, &Data(appended.into()), revision, undo);
                 Answer::Written { modified: Some(revision) }
             }
             Verb::Delete { key } => {
@@ -108,7 +108,7 @@ impl Store {
             Verb::Cas { key, expected, value } => {
                 if self.entries.get(key).map(|entry| &entry.value) != expected.as_ref() {
                     return Answer::NotSwapped {
-                        modified: self.modified(key).filter(|_| take(bytes_left, key.0.len())),
+                        modified: self.modified(key).filter(|_| reserve(bytes_left, key.0.len())),
                     };
                 }
                 self.put(key, value, revision, undo);
@@ -138,7 +138,7 @@ impl Store {
                 return Answer::List { pairs, more: false };
             };
             let value = if keys_only { Data::default() } else { value.clone() };
-            if pairs.len() == limit as usize || !take(bytes_left, key.0.len() + value.0.len()) {
+            if pairs.len() == limit as usize || !reserve(bytes_left, key.0.len() + value.0.len()) {
                 return Answer::List { pairs, more: true };
             }
             pairs.push((key.clone(), value, Some(*metadata)));
@@ -150,7 +150,7 @@ impl Store {
     }
 }
 
-fn take(bytes_left: &mut usize, payload: usize) -> bool {
+fn reserve(bytes_left: &mut usize, payload: usize) -> bool {
     match bytes_left.checked_sub(payload + PAIR_OVERHEAD) {
         Some(rest) => {
             *bytes_left = rest;
@@ -160,13 +160,13 @@ fn take(bytes_left: &mut usize, payload: usize) -> bool {
     }
 }
 
-/// Whether the recorded answers match those of the model. Without `revisions`, revisions are not compared.
+/// Whether the recorded answers match those of the model. Revisions are compared only if `revisions` is set.
 pub fn fits(expected_answers: &[Answer], recorded: &[Answer], revisions: bool) -> bool {
     if revisions {
         return expected_answers == recorded;
     }
-    let is_equal = |(expected_answers, recorded): (&Answer, &Answer)| {
-        *recorded == Answer::Unrecorded || without_revisions(expected_answers) == without_revisions(recorded)
+    let is_equal = |(expected, recorded): (&Answer, &Answer)| {
+        *recorded == Answer::Unrecorded || without_revisions(expected) == without_revisions(recorded)
     };
     expected_answers.len() == recorded.len() && expected_answers.iter().zip(recorded).all(is_equal)
 }

@@ -49,7 +49,7 @@ pub fn order_within(history: &History, states_max: usize) -> Result<Vec<usize>, 
         order: Vec::new(),
         longest: Vec::new(),
     };
-    match search.from(0) {
+    match search.explore(0) {
         SearchResult::Order => Ok(search.order),
         SearchResult::OverBudget => {
             Err(OrderError::Undecided(format!("an exhaustive search went past {states_max} states")))
@@ -78,11 +78,11 @@ enum SearchResult {
 
 impl Search<'_> {
     /// Continues after the operations `taken` have taken effect.
-    fn from(&mut self, taken: u32) -> SearchResult {
+    fn explore(&mut self, taken: u32) -> SearchResult {
         let operations = self.replay.history.operations();
-        let rest = (0..self.candidates.len()).filter(|position| taken >> position & 1 == 0);
+        let remaining = (0..self.candidates.len()).filter(|position| taken >> position & 1 == 0);
         // An operation that begins after another one's end cannot come before it.
-        let deadline = rest.clone().map(|position| operations[self.candidates[position]].deadline()).min();
+        let deadline = remaining.clone().map(|position| operations[self.candidates[position]].deadline()).min();
         let Some(deadline) = deadline.filter(|deadline| *deadline != u64::MAX) else { return SearchResult::Order };
         if self.order.len() > self.longest.len() {
             self.longest.clone_from(&self.order);
@@ -93,7 +93,7 @@ impl Search<'_> {
         if !self.visited.insert((taken, self.replay.store.clone())) {
             return SearchResult::Nothing;
         }
-        for position in rest {
+        for position in remaining {
             let id = self.candidates[position];
             if operations[id].earliest() > deadline {
                 continue;
@@ -101,7 +101,7 @@ impl Search<'_> {
             let savepoint = self.replay.savepoint();
             if self.replay.step(id).is_ok() {
                 self.order.push(id);
-                match self.from(taken | 1 << position) {
+                match self.explore(taken | 1 << position) {
                     SearchResult::Nothing => self.order.pop(),
                     found => return found,
                 };
@@ -114,9 +114,9 @@ impl Search<'_> {
     /// The operations that could have followed the longest order, but did not fit.
     fn illegal(&self) -> Illegal {
         let operations = self.replay.history.operations();
-        let rest = || self.candidates.iter().copied().filter(|id| !self.longest.contains(id));
-        let deadline = rest().map(|id| operations[id].deadline()).min().unwrap_or(u64::MAX);
-        let stuck = rest().filter(|id| operations[*id].earliest() <= deadline).collect();
+        let remaining = || self.candidates.iter().copied().filter(|id| !self.longest.contains(id));
+        let deadline = remaining().map(|id| operations[id].deadline()).min().unwrap_or(u64::MAX);
+        let stuck = remaining().filter(|id| operations[*id].earliest() <= deadline).collect();
         let why = format!("after the order {:?} none of these can be next", self.longest);
         Illegal { operations: stuck, why, layer: Layer::Naive }
     }

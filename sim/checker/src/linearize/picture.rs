@@ -14,35 +14,35 @@ const LABEL_MAX: usize = 36;
 
 /// Draws operations, given by their numbers.
 pub fn draw(history: &History, operations: &[usize]) -> String {
-    let of = |id: &usize| &history.operations()[*id];
-    let mut moments: Vec<u64> = operations.iter().flat_map(|id| [of(id).earliest(), of(id).deadline()]).collect();
+    let by_id = |id: &usize| &history.operations()[*id];
+    let mut moments: Vec<u64> = operations.iter().flat_map(|id| [by_id(id).earliest(), by_id(id).deadline()]).collect();
     moments.sort_unstable();
     moments.dedup();
-    // The distance between the beginning and the end of each operation must fit its label.
+    // The distance between the beginning and the end of each operation must leave room for its label.
     let mut columns: BTreeMap<u64, usize> = BTreeMap::new();
-    let mut last = 0;
+    let mut last_column = 0;
     for moment in moments {
-        let mut column = last + 2;
-        for operation in operations.iter().map(of).filter(|operation| operation.deadline() == moment) {
+        let mut column = last_column + 2;
+        for operation in operations.iter().map(by_id).filter(|operation| operation.deadline() == moment) {
             column =
                 column.max(columns.get(&operation.earliest()).unwrap_or(&0) + label(operation).chars().count() + 5);
         }
         columns.insert(moment, column);
-        last = column;
+        last_column = column;
     }
     let mut lines: BTreeMap<(u64, usize), Vec<char>> = BTreeMap::new();
-    for operation in operations.iter().map(of) {
+    for operation in operations.iter().map(by_id) {
         let (from, to) = (columns[&operation.earliest()], columns[&operation.deadline()]);
         // A process with several pending operations needs several lines.
         let is_free = |row: &usize| lines.get(&(operation.process, *row)).is_none_or(|line| line.len() < from);
         let row = (0..).find(is_free).unwrap_or(0);
         let line = lines.entry((operation.process, row)).or_default();
         line.resize(from, ' ');
-        let ends = if operation.deadline() == u64::MAX { '?' } else { '|' };
+        let end_mark = if operation.deadline() == u64::MAX { '?' } else { '|' };
         let text: Vec<char> = format!("|--{}", label(operation)).chars().collect();
         let width = to - from;
         line.extend((0..width).map(|at| text.get(at).copied().unwrap_or('-')));
-        line.push(ends);
+        line.push(end_mark);
     }
     let width = lines.keys().map(|(process, _)| process.to_string().len()).max().unwrap_or(0);
     let line = |((process, _), line): (&(u64, usize), &Vec<char>)| {
@@ -78,17 +78,17 @@ fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {
         Some(Answer::NotSwapped { .. }) => ": no".into(),
         Some(Answer::Error(why)) => format!(": {why}"),
     };
-    let named = |key: &Data| if key.0.is_empty() { String::new() } else { format!(" {key}") };
+    let key_text = |key: &Data| if key.0.is_empty() { String::new() } else { format!(" {key}") };
     let verb_text = match verb {
-        Verb::Get { key } => format!("get{}", named(key)),
-        Verb::Exists { key } => format!("exists{}", named(key)),
+        Verb::Get { key } => format!("get{}", key_text(key)),
+        Verb::Exists { key } => format!("exists{}", key_text(key)),
         Verb::Count => "count".into(),
-        Verb::List { prefix, .. } => format!("list{}", named(prefix)),
-        Verb::Put { key, value } => format!("put{} {value:?}", named(key)),
-        Verb::Append { key, value } => format!("append{} {value:?}", named(key)),
-        Verb::Delete { key } => format!("delete{}", named(key)),
-        Verb::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", named(key)),
-        Verb::Cas { key, expected: None, value } => format!("cas{} none {value:?}", named(key)),
+        Verb::List { prefix, .. } => format!("list{}", key_text(prefix)),
+        Verb::Put { key, value } => format!("put{} {value:?}", key_text(key)),
+        Verb::Append { key, value } => format!("append{} {value:?}", key_text(key)),
+        Verb::Delete { key } => format!("delete{}", key_text(key)),
+        Verb::Cas { key, expected: Some(expected), value } => format!("cas{} {expected:?} {value:?}", key_text(key)),
+        Verb::Cas { key, expected: None, value } => format!("cas{} none {value:?}", key_text(key)),
     };
     verb_text + &observed
 }

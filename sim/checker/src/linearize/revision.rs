@@ -3,8 +3,8 @@
 //! A request that changed something has its own revision. Operations that changed nothing saw the state at their
 //! revision; they commute, so between two changes they are ordered by their beginning. What remains are *gaps*:
 //! revisions that no answer claims to have created. Each gap must be filled by a write with an unknown outcome. That
-//! write is the gap's *filler*. If an answer names a gap as the latest write of a key, the filler must write that key,
-//! and must write the observed value if one is known. The remaining possibilities are searched depth first, with a
+//! write is the gap's *filler*. If an answer shows that a key was last written at a gap, the filler must write that
+//! key, and must write the observed value if one is known. The remaining possibilities are searched depth first, with a
 //! budget.
 //!
 //! A rejection is final: revisions are part of every answer, so no other order can be replayed either.
@@ -81,8 +81,8 @@ fn steps(history: &History) -> Result<Vec<Step>, OrderError> {
         if revision > 0 {
             steps.push(writers.get(&revision).map_or(Step::Gap(revision), |id| Step::Known(*id)));
         }
-        let seen = std::iter::from_fn(|| readers.next_if(|(at, ..)| *at == revision));
-        steps.extend(seen.map(|(.., id)| Step::Known(id)));
+        let its_readers = std::iter::from_fn(|| readers.next_if(|(at, ..)| *at == revision));
+        steps.extend(its_readers.map(|(.., id)| Step::Known(id)));
     }
     Ok(steps)
 }
@@ -154,7 +154,7 @@ impl<'a> Search<'a> {
         while self.order.len() < self.steps.len() {
             let at = self.order.len();
             let advanced = match self.steps[at] {
-                Step::Known(id) => self.known(at, id),
+                Step::Known(id) => self.replay_known(at, id),
                 Step::Gap(revision) => self.fill(at, revision, 0, self.replay.savepoint()),
             };
             if !advanced && !self.backtrack() {
@@ -169,14 +169,14 @@ impl<'a> Search<'a> {
         Ok(self.order)
     }
 
-    fn known(&mut self, at: usize, id: usize) -> bool {
+    fn replay_known(&mut self, at: usize, id: usize) -> bool {
         match self.replay.step(id) {
             Ok(()) => {
                 self.order.push(id);
                 true
             }
             Err(mismatch) => {
-                self.contradiction(at, |search| search.explain(mismatch));
+                self.record_contradiction(at, |search| search.explain(mismatch));
                 false
             }
         }
@@ -198,7 +198,7 @@ impl<'a> Search<'a> {
             }
             self.replay.roll_back_to(savepoint);
         }
-        self.contradiction(at, |search| {
+        self.record_contradiction(at, |search| {
             let next_known = search.steps[at..].iter().find_map(|step| match step {
                 Step::Known(id) => Some(*id),
                 Step::Gap(_) => None,
@@ -239,7 +239,7 @@ impl<'a> Search<'a> {
     }
 
     /// Keeps the contradiction that is farthest into the order. It is the best explanation if no order is found.
-    fn contradiction(&mut self, at: usize, illegal: impl FnOnce(&Self) -> Illegal) {
+    fn record_contradiction(&mut self, at: usize, illegal: impl FnOnce(&Self) -> Illegal) {
         if self.farthest.as_ref().is_none_or(|(farthest, _)| at > *farthest) {
             self.farthest = Some((at, illegal(self)));
         }
@@ -263,7 +263,7 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
         return BTreeMap::new();
     }
     for operation in operations {
-        collect(operation, &mut |revision, key, value| {
+        collect_evidence(operation, &mut |revision, key, value| {
             if let Some((_, evidence)) = gaps.get_mut(&revision).filter(|(_, seen)| !seen.contains(&(key, value))) {
                 evidence.push((key, value));
             }
@@ -272,26 +272,26 @@ fn fillers(history: &History, steps: &[Step]) -> BTreeMap<u64, Vec<usize>> {
     let unknown: Vec<usize> = (0..operations.len()).filter(|id| may_fill(&operations[*id])).collect();
     let is_candidate = |id: &usize, deadline: u64, evidence: &Evidence<'_>| {
         let operation = &operations[*id];
-        operation.began.event < deadline && evidence.iter().all(|(key, value)| writes(operation, key, *value))
+        operation.began.event < deadline && evidence.iter().all(|(key, value)| could_write(operation, key, *value))
     };
     let mut fillers: BTreeMap<u64, Vec<usize>> = (gaps.iter())
         .map(|(revision, (deadline, evidence))| {
             (*revision, unknown.iter().copied().filter(|id| is_candidate(id, *deadline, evidence)).collect())
         })
         .collect();
-    // For a gap without evidence, first try the operations that no gap with evidence could use.
-    let mut wanted = vec![false; operations.len()];
+    // If nothing is known about a gap, first try the operations that are not candidates for a gap with evidence.
+    let mut fits_evidence = vec![false; operations.len()];
     for (_, ids) in fillers.iter().filter(|(revision, _)| !gaps[*revision].1.is_empty()) {
-        ids.iter().for_each(|id| wanted[*id] = true);
+        ids.iter().for_each(|id| fits_evidence[*id] = true);
     }
     for (_, ids) in fillers.iter_mut().filter(|(revision, _)| gaps[*revision].1.is_empty()) {
-        ids.sort_by_key(|id| wanted[*id]);
+        ids.sort_by_key(|id| fits_evidence[*id]);
     }
     fillers
 }
 
 /// Calls `report` for each write that the operation's answers reveal, with its revision, key and value (if known).
-fn collect<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, Option<&'a Data>)) {
+fn collect_evidence<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, Option<&'a Data>)) {
     let Outcome::Done { answers, .. } = &operation.outcome else { return };
     for (verb, answer) in operation.request.iter().zip(answers) {
         match (verb, answer) {
@@ -317,7 +317,7 @@ fn collect<'a>(operation: &'a Operation, report: &mut impl FnMut(u64, &'a Data, 
 }
 
 /// Whether an operation could write this key, and this value if one is given.
-fn writes(operation: &Operation, key: &Data, value: Option<&Data>) -> bool {
+fn could_write(operation: &Operation, key: &Data, value: Option<&Data>) -> bool {
     operation.request.iter().any(|verb| match verb {
         Verb::Put { key: written, value: new } | Verb::Cas { key: written, value: new, .. } => {
             written == key && value.is_none_or(|value| value == new)

@@ -107,9 +107,9 @@ const END: u32 = 1 << 31;
 impl<'c, 'h> Search<'c, 'h> {
     /// Searches for an order of one component.
     pub fn run(component: &'c mut Component<'h>, budget: u64) -> SearchResult {
-        let never =
+        let is_impossible =
             |op: &Op| component.parts[op.parts.0 as usize..op.parts.1 as usize].contains(&Part::Key(0, Action::Never));
-        if let Some(op) = component.ops.iter().find(|op| !op.is_unknown() && never(op)) {
+        if let Some(op) = component.ops.iter().find(|op| !op.is_unknown() && is_impossible(op)) {
             return SearchResult::Nothing(op.id);
         }
         let (space, state) = Space::new(component);
@@ -147,10 +147,10 @@ impl<'c, 'h> Search<'c, 'h> {
             farthest: 0,
             component,
         };
-        search.from(state, budget)
+        search.explore(state, budget)
     }
 
-    fn from(&mut self, mut state: u32, budget: u64) -> SearchResult {
+    fn explore(&mut self, mut state: u32, budget: u64) -> SearchResult {
         let mut event = 0;
         loop {
             event = self.walk(event, state);
@@ -161,12 +161,12 @@ impl<'c, 'h> Search<'c, 'h> {
             self.farthest = self.farthest.max(event);
             let first = self.candidates.len();
             if !self.visited.check_and_insert(event, state, self.hash, [&self.taken, &self.silent, &self.known]) {
-                self.choose((end & !END) as usize, state);
+                self.collect_candidates((end & !END) as usize, state);
                 self.candidates[first..].sort_unstable();
             }
             let (log, end) = (self.log.len(), self.candidates.len());
             self.frames.push(ChoicePoint { event, state, log, first, next: first, end });
-            match self.next() {
+            match self.next_choice() {
                 Some(position) => (event, state) = position,
                 None => {
                     let stuck = self.events[self.farthest] & !END;
@@ -176,8 +176,8 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Takes the next open choice. Returns the event and the state to continue with.
-    fn next(&mut self) -> Option<(usize, u32)> {
+    /// Tries the next remaining candidate, backtracking if needed. Returns the event and the state to continue with.
+    fn next_choice(&mut self) -> Option<(usize, u32)> {
         loop {
             let frame = self.frames.last_mut()?;
             let (event, state, log) = (frame.event, frame.state, frame.log);
@@ -204,7 +204,7 @@ impl<'c, 'h> Search<'c, 'h> {
     fn walk(&mut self, mut event: usize, state: u32) -> usize {
         while let Some(&encoded) = self.events.get(event) {
             let op = (encoded & !END) as usize;
-            let (word, bit) = position(self.slot[op]);
+            let (word, bit) = word_and_bit(self.slot[op]);
             if encoded & END == 0 {
                 self.begin(op, state);
             } else if self.taken[word] & bit != 0 {
@@ -244,7 +244,7 @@ impl<'c, 'h> Search<'c, 'h> {
         for word in 0..self.taken.len() {
             let mut untaken =
                 (self.observers[word] | self.writers[word] & self.known[word] & !self.silent[word]) & !self.taken[word];
-            while let Some(bit) = pop(&mut untaken) {
+            while let Some(bit) = pop_lowest_bit(&mut untaken) {
                 let op = self.owner[word * 64 + bit] as usize;
                 self.steps += 1;
                 if self.space.step(self.component, op, state) == Some(state) {
@@ -254,9 +254,9 @@ impl<'c, 'h> Search<'c, 'h> {
         }
     }
 
-    /// Collects the candidates for the end of an operation that has not taken effect.
-    fn choose(&mut self, ending: usize, state: u32) {
-        let (word, bit) = position(self.slot[ending]);
+    /// Collects the possible next steps when an operation ends that has not taken effect yet.
+    fn collect_candidates(&mut self, ending: usize, state: u32) {
+        let (word, bit) = word_and_bit(self.slot[ending]);
         let may_retire = self.silent[word] & bit != 0;
         if may_retire {
             self.candidates.push((0, NONE));
@@ -274,15 +274,15 @@ impl<'c, 'h> Search<'c, 'h> {
         }
         let first = self.candidates.len();
         let now = self.component.ops[ending].deadline;
-        let wants = self.demand.producible(ending, state, self.component);
-        let mut produced = wants.is_none();
+        let awaited_value = self.demand.producible(ending, state, self.component);
+        let mut has_producer = awaited_value.is_none();
         self.stamp += 1;
         for word in 0..self.taken.len() {
             let mut untaken = self.writers[word] & !self.taken[word];
-            while let Some(bit) = pop(&mut untaken) {
+            while let Some(bit) = pop_lowest_bit(&mut untaken) {
                 let op = self.owner[word * 64 + bit] as usize;
                 let is_silent = self.silent[word] >> bit & 1;
-                produced |= wants.is_some_and(|value| self.demand.supplies(op).contains(&value));
+                has_producer |= awaited_value.is_some_and(|value| self.demand.supplies(op).contains(&value));
                 self.steps += 1;
                 let Some(next) = self.space.step(self.component, op, state) else { continue };
                 // A write of the current value only affects earlier pending writes, which it may absorb.
@@ -312,7 +312,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 self.candidates.push((self.priority(op, state, next, now), op as u32));
             }
         }
-        if !produced {
+        if !has_producer {
             self.candidates.truncate(first);
         }
     }
@@ -323,12 +323,13 @@ impl<'c, 'h> Search<'c, 'h> {
         key != NONE
             && (0..self.taken.len()).any(|word| {
                 let mut pending = self.writers[word] & self.known[word] & !self.silent[word] & !self.taken[word];
-                let others = std::iter::from_fn(|| pop(&mut pending)).map(|bit| self.owner[word * 64 + bit] as usize);
+                let others =
+                    std::iter::from_fn(|| pop_lowest_bit(&mut pending)).map(|bit| self.owner[word * 64 + bit] as usize);
                 others.into_iter().any(|other| other != op && self.component.ops[other].blind == key)
             })
     }
 
-    /// Whether any operation needs the new state, or needs the old one to disappear.
+    /// Whether any operation needs the state `to`, or needs the state to differ from `from`.
     fn is_wanted(&mut self, from: u32, to: u32) -> bool {
         let appends = self.component.values.appends();
         let wanted = |value: u32| match appends {
@@ -338,18 +339,18 @@ impl<'c, 'h> Search<'c, 'h> {
         // With several keys, it may take several steps to reach a required number of keys, or values that all differ
         // from the excluded ones.
         let is_absent_key = |value: u32| !self.component.is_register && self.component.values.is_missing(value);
-        let several = |(old, new)| {
+        let is_useful_change = |(old, new)| {
             wanted(new)
                 || is_absent_key(old)
                 || is_absent_key(new)
                 || !self.component.is_register && self.observes_inequality
         };
-        if self.space.changes(from, to).any(several) {
+        if self.space.changes(from, to).any(is_useful_change) {
             return true;
         }
         for word in 0..self.taken.len() {
             let mut untaken = self.observers[word] & !self.taken[word];
-            while let Some(bit) = pop(&mut untaken) {
+            while let Some(bit) = pop_lowest_bit(&mut untaken) {
                 let op = self.owner[word * 64 + bit] as usize;
                 self.steps += 1;
                 if self.space.step(self.component, op, to) == Some(to) {
@@ -359,7 +360,7 @@ impl<'c, 'h> Search<'c, 'h> {
             // A writer that requires one specific value is already covered by the demand counts. Only complex writers
             // are checked here.
             let mut untaken = if self.has_complex_writers { self.writers[word] & !self.taken[word] } else { 0 };
-            while let Some(bit) = pop(&mut untaken) {
+            while let Some(bit) = pop_lowest_bit(&mut untaken) {
                 let op = self.owner[word * 64 + bit] as usize;
                 self.steps += 1;
                 let fits = self.space.step(self.component, op, from).is_some();
@@ -393,7 +394,7 @@ impl<'c, 'h> Search<'c, 'h> {
 
     fn is_taken(&self, op: usize) -> bool {
         let slot = self.slot[op];
-        let (word, bit) = position(slot);
+        let (word, bit) = word_and_bit(slot);
         self.owner[slot as usize] == op as u32 && self.taken[word] & bit != 0
     }
 
@@ -404,7 +405,7 @@ impl<'c, 'h> Search<'c, 'h> {
         if resets != NONE {
             for word in 0..self.taken.len() {
                 let mut pending = self.writers[word] & self.known[word] & !self.silent[word] & !self.taken[word];
-                while let Some(bit) = pop(&mut pending) {
+                while let Some(bit) = pop_lowest_bit(&mut pending) {
                     let other = self.owner[word * 64 + bit] as usize;
                     if self.component.ops[other].blind == resets && other != op {
                         self.mark_silent(other);
@@ -424,8 +425,9 @@ impl<'c, 'h> Search<'c, 'h> {
     fn retire(&mut self, op: usize, state: u32) -> Option<u32> {
         self.flip_taken(op);
         self.log.push(UndoEntry::Retire(op as u32));
-        let here = |value: u32| !self.component.is_register || value == state;
-        let lost = |value: &u32| !here(*value) && self.demand.is_unsatisfiable(&self.component.values, *value);
+        let may_be_current = |value: u32| !self.component.is_register || value == state;
+        let lost =
+            |value: &u32| !may_be_current(*value) && self.demand.is_unsatisfiable(&self.component.values, *value);
         (!self.demand.supplies(op).iter().any(lost)).then_some(state)
     }
 
@@ -435,7 +437,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn flip_taken(&mut self, op: usize) {
-        let (word, bit) = position(self.slot[op]);
+        let (word, bit) = word_and_bit(self.slot[op]);
         self.taken[word] ^= bit;
         if self.known[word] & bit != 0 {
             self.hash ^= mix(op as u64);
@@ -445,7 +447,7 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 
     fn mark_silent(&mut self, op: usize) {
-        let (word, bit) = position(self.slot[op]);
+        let (word, bit) = word_and_bit(self.slot[op]);
         if self.silent[word] & bit == 0 {
             self.silent[word] |= bit;
             self.demand.excuse(op, true);
@@ -455,17 +457,17 @@ impl<'c, 'h> Search<'c, 'h> {
 
     fn enter(&mut self, op: usize) {
         let slot = self.slot[op];
-        let (word, bit) = position(slot);
+        let (word, bit) = word_and_bit(slot);
         self.owner[slot as usize] = op as u32;
         let known = !self.component.ops[op].is_unknown();
-        let of = if self.component.ops[op].writes { &mut self.writers } else { &mut self.observers };
-        of[word] |= bit;
+        let slot_set = if self.component.ops[op].writes { &mut self.writers } else { &mut self.observers };
+        slot_set[word] |= bit;
         self.known[word] = if known { self.known[word] | bit } else { self.known[word] & !bit };
     }
 
     /// Removes an operation that has taken effect from the pending ones.
     fn leave(&mut self, op: usize) {
-        let (word, bit) = position(self.slot[op]);
+        let (word, bit) = word_and_bit(self.slot[op]);
         for mask in [&mut self.observers, &mut self.writers, &mut self.taken, &mut self.silent] {
             mask[word] &= !bit;
         }
@@ -477,13 +479,13 @@ impl<'c, 'h> Search<'c, 'h> {
             let Some(step) = self.log.pop() else { return };
             match step {
                 UndoEntry::Begin(op) => {
-                    let (word, bit) = position(self.slot[op as usize]);
+                    let (word, bit) = word_and_bit(self.slot[op as usize]);
                     self.observers[word] &= !bit;
                     self.writers[word] &= !bit;
                     self.known[word] &= !bit;
                 }
                 UndoEntry::End(op, was_silent) => {
-                    let (word, bit) = position(self.slot[op as usize]);
+                    let (word, bit) = word_and_bit(self.slot[op as usize]);
                     self.enter(op as usize);
                     self.taken[word] |= bit;
                     self.silent[word] = if was_silent { self.silent[word] | bit } else { self.silent[word] & !bit };
@@ -491,7 +493,7 @@ impl<'c, 'h> Search<'c, 'h> {
                 }
                 UndoEntry::Take(op) | UndoEntry::Retire(op) => self.flip_taken(op as usize),
                 UndoEntry::Silent(op) => {
-                    let (word, bit) = position(self.slot[op as usize]);
+                    let (word, bit) = word_and_bit(self.slot[op as usize]);
                     self.silent[word] &= !bit;
                     self.demand.excuse(op as usize, false);
                 }
@@ -517,12 +519,12 @@ impl<'c, 'h> Search<'c, 'h> {
     }
 }
 
-fn position(slot: u32) -> (usize, u64) {
+fn word_and_bit(slot: u32) -> (usize, u64) {
     (slot as usize / 64, 1 << (slot % 64))
 }
 
 /// Removes the lowest bit from a word and returns its position.
-fn pop(word: &mut u64) -> Option<usize> {
+fn pop_lowest_bit(word: &mut u64) -> Option<usize> {
     let bit = word.trailing_zeros();
     *word &= word.wrapping_sub(1);
     (bit < 64).then_some(bit as usize)

@@ -24,7 +24,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Creates the states of a component. Also returns the initial state.
+    /// Creates the state space of a component. Also returns the initial state.
     pub fn new(component: &Component<'_>) -> (Space, u32) {
         let mut space = Space {
             width: component.initial.len(),
@@ -61,8 +61,8 @@ impl Space {
     /// The old and the new value of each key that differs.
     pub fn changes(&self, from: u32, to: u32) -> impl Iterator<Item = (u32, u32)> {
         let (one, two) = if self.is_register { (&[][..], &[][..]) } else { (self.values(from), self.values(to)) };
-        let several = one.iter().zip(two).map(|(one, two)| (*one, *two)).filter(|(one, two)| one != two);
-        (self.is_register && from != to).then_some((from, to)).into_iter().chain(several)
+        let changed_values = one.iter().zip(two).map(|(one, two)| (*one, *two)).filter(|(one, two)| one != two);
+        (self.is_register && from != to).then_some((from, to)).into_iter().chain(changed_values)
     }
 
     fn values(&self, state: u32) -> &[u32] {
@@ -97,9 +97,9 @@ impl Space {
                 is_listed && *more == (count > pairs.len())
             }
         });
-        let same = fits && current[..] == *self.values(state);
+        let is_unchanged = fits && current[..] == *self.values(state);
         self.scratch = current;
-        match (fits, same) {
+        match (fits, is_unchanged) {
             (false, _) => None,
             (true, true) => Some(state),
             (true, false) => Some(self.intern()),
@@ -112,11 +112,11 @@ impl Space {
         if self.table.len() <= count * 2 {
             self.table = vec![u32::MAX; (self.table.len() * 2).max(64)];
             for state in 0..count {
-                let at = self.position(self.values(state as u32));
+                let at = self.find_slot(self.values(state as u32));
                 self.table[at] = state as u32;
             }
         }
-        let at = self.position(&self.scratch);
+        let at = self.find_slot(&self.scratch);
         if self.table[at] == u32::MAX {
             self.table[at] = count as u32;
             self.states.extend_from_slice(&self.scratch);
@@ -124,7 +124,7 @@ impl Space {
         self.table[at]
     }
 
-    fn position(&self, values: &[u32]) -> usize {
+    fn find_slot(&self, values: &[u32]) -> usize {
         let mask = self.table.len() - 1;
         let hash = values.iter().fold(0u64, |hash, value| mix(hash ^ u64::from(*value)));
         let mut at = hash as usize & mask;

@@ -53,11 +53,11 @@ impl Sample {
         let mut draw = Random::new(seed);
         let (spread, unknown, not_done) = (1 + draw.below(40), draw.below(30), draw.below(15));
         let mut planned: Vec<Planned> = Vec::new();
-        let mut moments = Vec::new();
+        let mut effect_times = Vec::new();
         for id in 0..count {
             let began = 10 * (draw.below(count * 10) as u64);
-            let moment = began + 1 + draw.below(spread * 10) as u64;
-            let ended = moment + 1 + draw.below(spread * 10) as u64;
+            let effect_time = began + 1 + draw.below(spread * 10) as u64;
+            let ended = effect_time + 1 + draw.below(spread * 10) as u64;
             let request = request(&mut draw, id);
             let outcome = Outcome::Unknown;
             planned.push(Planned { process: id as u64 % 5, request, outcome, began, ended: Some(ended) });
@@ -66,23 +66,23 @@ impl Sample {
             } else if draw.percent(unknown) {
                 planned[id].ended = None;
                 if draw.percent(60) {
-                    moments.push((moment + draw.below(200) as u64, id));
+                    effect_times.push((effect_time + draw.below(200) as u64, id));
                 }
             } else {
                 planned[id].outcome = Outcome::Done { revision: None, answers: Vec::new() };
-                moments.push((moment, id));
+                effect_times.push((effect_time, id));
             }
         }
-        moments.sort_unstable();
+        effect_times.sort_unstable();
         let mut store = Store::default();
-        for &(_, id) in &moments {
+        for &(_, id) in &effect_times {
             let mut answers = Vec::new();
             store.perform(&planned[id].request, &mut answers, &mut Vec::new());
             if planned[id].ended.is_some() {
                 planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers };
             }
         }
-        Sample { planned, taken: moments.into_iter().map(|(_, id)| id).collect() }
+        Sample { planned, taken: effect_times.into_iter().map(|(_, id)| id).collect() }
     }
 
     /// The history, and the numbers of its operations in the order in which they took effect. Reads are left out of the
@@ -96,9 +96,9 @@ impl Sample {
         events.sort_unstable();
         let mut history = History::new();
         let mut numbers = vec![0; self.planned.len()];
-        for (time, ends, id) in events {
+        for (time, is_end, id) in events {
             let planned = &self.planned[id];
-            if ends {
+            if is_end {
                 history.end(time, numbers[id], planned.outcome.clone());
             } else {
                 numbers[id] = history.invoke(time, planned.process, planned.request.clone());
@@ -161,7 +161,7 @@ pub(super) enum Mutation {
     DoubledEffect,
     /// An operation that was done is reported as "not done".
     FalseNotDone,
-    /// An operation ends before the state shown in its answer came to exist.
+    /// An operation ends before the state that it returns exists.
     TooEarly,
     /// An acknowledged write is lost.
     LostWrite,
@@ -199,24 +199,24 @@ impl Mutation {
             }
             Mutation::SwappedOutputs => {
                 let one = pick(draw, &done)?;
-                let like: Vec<usize> = done
+                let same_length: Vec<usize> = done
                     .iter()
                     .copied()
                     .filter(|id| *id != one && sample.planned[*id].request.len() == sample.planned[one].request.len())
                     .collect();
-                let two = pick(draw, &like)?;
+                let other_id = pick(draw, &same_length)?;
                 let outcome = sample.planned[one].outcome.clone();
-                sample.planned[one].outcome = std::mem::replace(&mut sample.planned[two].outcome, outcome);
+                sample.planned[one].outcome = std::mem::replace(&mut sample.planned[other_id].outcome, outcome);
             }
             Mutation::DoubledEffect => {
                 let writes: Vec<usize> =
                     done.into_iter().filter(|id| sample.planned[*id].request.iter().any(Verb::writes)).collect();
                 let id = pick(draw, &writes)?;
                 let position = sample.taken.iter().position(|taken| *taken == id)?;
-                let again = position + 1 + draw.below(sample.taken.len() - position);
-                sample.taken.insert(again, id);
+                let repeat_at = position + 1 + draw.below(sample.taken.len() - position);
+                sample.taken.insert(repeat_at, id);
                 replay(sample, None);
-                sample.taken.remove(again);
+                sample.taken.remove(repeat_at);
             }
             Mutation::FalseNotDone => {
                 let id = pick(draw, &done)?;
@@ -226,7 +226,7 @@ impl Mutation {
             Mutation::TooEarly => {
                 let id = pick(draw, &done)?;
                 let planned = &mut sample.planned[id];
-                let span = planned.ended.expect("it is done") - planned.began;
+                let span = planned.ended.expect("a completed operation has an end time") - planned.began;
                 let shift = 200 + draw.below(1000) as u64;
                 planned.began = planned.began.saturating_sub(shift);
                 planned.ended = Some(planned.began + 1 + draw.below(span as usize) as u64);
@@ -240,8 +240,8 @@ impl Mutation {
     }
 }
 
-/// Computes all answers again in the order of effects. An operation that takes effect twice keeps its first answers.
-/// The effects of `lost` are invisible to others.
+/// Recomputes all answers in the order in which the operations took effect. An operation that takes effect twice keeps
+/// its first answers. The effects of `lost` are invisible to others.
 fn replay(sample: &mut Sample, lost: Option<usize>) {
     let mut store = Store::default();
     let mut answered = vec![false; sample.planned.len()];
@@ -249,8 +249,8 @@ fn replay(sample: &mut Sample, lost: Option<usize>) {
         let mut answers = Vec::new();
         let before = store.clone();
         store.perform(&sample.planned[id].request, &mut answers, &mut Vec::new());
-        let fresh = !std::mem::replace(&mut answered[id], true);
-        if fresh && matches!(sample.planned[id].outcome, Outcome::Done { .. }) {
+        let is_first_time = !std::mem::replace(&mut answered[id], true);
+        if is_first_time && matches!(sample.planned[id].outcome, Outcome::Done { .. }) {
             sample.planned[id].outcome = Outcome::Done { revision: Some(store.revision()), answers };
         }
         if lost == Some(id) {
@@ -259,7 +259,7 @@ fn replay(sample: &mut Sample, lost: Option<usize>) {
     }
 }
 
-/// Removes all revisions, as in a foreign history.
+/// Removes all revisions, as in a history recorded from another system.
 pub(super) fn without_revisions(sample: &Sample) -> Sample {
     let mut planned = sample.planned.clone();
     for planned in &mut planned {
@@ -277,7 +277,7 @@ fn naive_accepts(history: &History) -> bool {
             true
         }
         Err(naive::OrderError::Illegal(_)) => false,
-        Err(naive::OrderError::Undecided(why)) => panic!("small histories are decided: {why}\n{history}"),
+        Err(naive::OrderError::Undecided(why)) => panic!("a small history must be decidable: {why}\n{history}"),
     }
 }
 
@@ -291,7 +291,7 @@ fn revision_accepts(history: &History) -> bool {
             assert!(!illegal.operations.is_empty(), "{illegal:?}\n{history}");
             false
         }
-        Err(revision::OrderError::Undecided(why)) => panic!("small histories are decided: {why}\n{history}"),
+        Err(revision::OrderError::Undecided(why)) => panic!("a small history must be decidable: {why}\n{history}"),
     }
 }
 
@@ -311,7 +311,7 @@ fn every_layer_accepts_the_histories_of_an_atomic_object() {
 #[test]
 fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
     for mutation in MUTATIONS {
-        let (mut caught, mut tried, mut blind) = (0, 0, 0);
+        let (mut caught, mut tried, mut caught_without_revisions) = (0, 0, 0);
         for seed in 0..1500 {
             let mut sample = Sample::draw(seed, 4 + seed as usize % 11);
             if mutation.apply(&mut sample, &mut Random::new(seed + 1_000_000)).is_none() {
@@ -323,14 +323,17 @@ fn all_layers_agree_on_falsified_histories_and_each_falsification_is_caught() {
             assert_eq!(check_with_witness(&history, &executed).is_ok(), legal, "{mutation:?}, seed {seed}\n{history}");
             tried += 1;
             caught += u32::from(!legal);
-            blind += u32::from(!naive_accepts(&without_revisions(&sample).history().0));
+            caught_without_revisions += u32::from(!naive_accepts(&without_revisions(&sample).history().0));
         }
         assert!(tried > 800 && caught > 200, "{mutation:?}: {caught} of {tried} caught");
-        assert!(blind > 15 && blind <= caught, "{mutation:?}: {blind} of {tried} caught without revisions");
+        assert!(
+            caught_without_revisions > 15 && caught_without_revisions <= caught,
+            "{mutation:?}: {caught_without_revisions} of {tried} caught without revisions"
+        );
     }
 }
 
-/// Builds a history from operations with the times of their beginning and end.
+/// Builds a history from tuples of (start time, end time, verb, outcome).
 fn history(operations: Vec<(u64, Option<u64>, Verb, Outcome)>) -> History {
     let planned = operations.into_iter().enumerate().map(|(id, (began, ended, verb, outcome))| Planned {
         process: id as u64,
@@ -393,21 +396,21 @@ fn two_writes_at_one_revision_are_illegal() {
 
 #[test]
 fn failed_writes_are_invisible_and_unknown_writes_may_be_visible() {
-    for (outcome, fine) in [(Outcome::NotDone, false), (Outcome::Unknown, true)] {
+    for (outcome, is_legal) in [(Outcome::NotDone, false), (Outcome::Unknown, true)] {
         let history = history(vec![(0, Some(1), put("a"), outcome), (2, Some(3), get(), value("a", 1, (1, 1, 1)))]);
-        assert_eq!(check(&history).is_ok(), fine);
+        assert_eq!(check(&history).is_ok(), is_legal);
     }
 }
 
 #[test]
 fn unknown_write_takes_effect_only_after_its_invocation() {
-    for (began, fine) in [(0, true), (5, true), (20, false)] {
+    for (began, is_legal) in [(0, true), (5, true), (20, false)] {
         let history = history(vec![
             (1, Some(2), put("a"), written(1)),
             (began, None, put("late"), Outcome::Unknown),
             (10, Some(11), get(), value("late", 2, (1, 2, 2))),
         ]);
-        assert_eq!(check(&history).is_ok(), fine, "{began}");
+        assert_eq!(check(&history).is_ok(), is_legal, "{began}");
     }
 }
 
@@ -481,7 +484,7 @@ fn model_matches_real_store() {
     }
     assert!(answers.len() < 5 && model.revision() > 1000, "most requests write");
     model.revert(&mut undo, 0, 0);
-    assert_eq!(model, Store::default(), "all changes can be taken back");
+    assert_eq!(model, Store::default(), "all changes can be reverted");
 }
 
 /// A stale read may return any state that existed before, but none that never existed or only came later. Every layer
@@ -497,7 +500,7 @@ fn a_stale_read_sees_only_states_that_once_existed() {
         let metadata = Some(Metadata { created: 1, modified: revision, version: revision });
         Outcome::Done { revision: Some(revision), answers: vec![Answer::Value { value: value.into(), metadata }] }
     };
-    for (stale, early, outcome, good) in [
+    for (stale, read_first, outcome, is_legal) in [
         (true, false, saw(1, "a"), true),
         (true, false, saw(2, "b"), true),
         (false, false, saw(2, "b"), true),
@@ -517,16 +520,16 @@ fn a_stale_read_sees_only_states_that_once_existed() {
             };
             history.end(3, id, outcome.clone());
         };
-        if early {
+        if read_first {
             read(&mut history);
         }
         let second = history.invoke(4, 0, put("b"));
         history.end(5, second, written(2));
-        if !early {
+        if !read_first {
             read(&mut history);
         }
-        assert_eq!(check_with_witness(&history, &[first, second]).is_ok(), good, "{history}");
-        assert_eq!(check(&history).is_ok(), good, "{history}");
-        assert_eq!(naive::order(&history).is_ok(), good, "{history}");
+        assert_eq!(check_with_witness(&history, &[first, second]).is_ok(), is_legal, "{history}");
+        assert_eq!(check(&history).is_ok(), is_legal, "{history}");
+        assert_eq!(naive::order(&history).is_ok(), is_legal, "{history}");
     }
 }

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Values longer than this many bytes are not searched for the bytes of appends.
 const SEARCHED_BYTES_MAX: usize = 1 << 12;
 
-/// The observation and the effect of an operation on one key.
+/// What an operation observes and writes on one key.
 struct Access<'h> {
     id: usize,
     unknown: bool,
@@ -43,12 +43,12 @@ struct Key<'h> {
 pub fn leave_out_unseen(history: &History, state: &mut [Inclusion]) {
     let mut keys: BTreeMap<&Data, Key<'_>> = BTreeMap::new();
     for (id, operation) in history.operations().iter().enumerate().filter(|(id, _)| state[*id] != Inclusion::Out) {
-        let single = operation.request.len() == 1;
+        let has_one_verb = operation.request.len() == 1;
         for verb in &operation.request {
             // A count or a list concerns many keys.
             let Some(name) = verb.key() else { return };
             let key = keys.entry(name).or_default();
-            match access(id, operation, verb, state[id] == Inclusion::Unknown).filter(|_| single) {
+            match access(id, operation, verb, state[id] == Inclusion::Unknown).filter(|_| has_one_verb) {
                 Some(access) => key.accesses.push(access),
                 None => key.other = true,
             }
@@ -90,22 +90,23 @@ impl<'h> Key<'h> {
     /// Leaves out unused writes. Returns whether there were any.
     fn leave_out_unused(&mut self, state: &mut [Inclusion]) -> bool {
         let denials = || self.accesses.iter().filter(|access| access.denies);
-        let (denied, denied_until) = (denials().count(), denials().map(|access| access.deadline).max().unwrap_or(0));
-        let until = self.until(denied_until);
+        let (denial_count, denied_until) =
+            (denials().count(), denials().map(|access| access.deadline).max().unwrap_or(0));
+        let until = self.last_uses(denied_until);
         let mut uses: BTreeMap<Option<&Data>, usize> = BTreeMap::new();
         for access in self.accesses.iter().filter(|access| !access.denies) {
             access.observes.into_iter().for_each(|value| *uses.entry(value).or_default() += 1);
         }
-        let named: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.observes).collect();
+        let mentioned: BTreeSet<Option<&Data>> = self.accesses.iter().filter_map(|access| access.observes).collect();
         let mut equal_writes: BTreeMap<(Option<Option<&Data>>, Option<&Data>), usize> = BTreeMap::new();
-        let before = self.accesses.len();
-        // The accesses are sorted by their beginning.
+        let old_len = self.accesses.len();
+        // The accesses are sorted by start time.
         self.accesses.retain(|access| {
             let Some(value) = access.writes.filter(|_| access.unknown) else { return true };
             // Values that no operation mentions are interchangeable, so they are counted together.
-            let value = Some(value).filter(|value| named.contains(&Some(value)));
+            let value = Some(value).filter(|value| mentioned.contains(&Some(value)));
             let last = value.map_or(denied_until, |value| until.get(&Some(value)).copied().unwrap_or(denied_until));
-            let uses_max = denied + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
+            let uses_max = denial_count + value.map_or(0, |value| uses.get(&Some(value)).copied().unwrap_or(0));
             let count = equal_writes.entry((access.observes, value)).or_default();
             *count += 1;
             let is_kept = access.began <= last && *count <= uses_max;
@@ -114,28 +115,28 @@ impl<'h> Key<'h> {
             }
             is_kept
         });
-        self.accesses.len() < before
+        self.accesses.len() < old_len
     }
 
     /// For each value: the last event at which it could be used, either directly or by a swap with an unknown outcome
     /// that turns it into another used value.
-    fn until(&self, denied_until: u64) -> BTreeMap<Option<&'h Data>, u64> {
+    fn last_uses(&self, denied_until: u64) -> BTreeMap<Option<&'h Data>, u64> {
         let mut until: BTreeMap<Option<&Data>, u64> = BTreeMap::new();
         for access in &self.accesses {
             if let Some(value) = access.observes {
-                let known = if access.unknown || access.denies { 0 } else { access.deadline };
+                let direct_use = if access.unknown || access.denies { 0 } else { access.deadline };
                 let until = until.entry(value).or_insert(denied_until);
-                *until = (*until).max(known);
+                *until = (*until).max(direct_use);
             }
         }
         loop {
             let mut changed = false;
             for access in self.accesses.iter().filter(|access| access.unknown) {
                 let (Some(value), Some(written)) = (access.observes, access.writes) else { continue };
-                let through = until.get(&Some(written)).copied().unwrap_or(denied_until);
+                let indirect_use = until.get(&Some(written)).copied().unwrap_or(denied_until);
                 let until = until.entry(value).or_insert(denied_until);
-                changed |= *until < through;
-                *until = (*until).max(through);
+                changed |= *until < indirect_use;
+                *until = (*until).max(indirect_use);
             }
             if !changed {
                 return until;
@@ -143,36 +144,37 @@ impl<'h> Key<'h> {
         }
     }
 
-    /// Only with appends: leaves out writes whose bytes occur in no observed value. Returns whether there were any.
+    /// For keys with appends: leaves out writes whose bytes occur in no observed value. Returns whether there were any.
     fn leave_out_appends(&mut self, state: &mut [Inclusion]) -> bool {
         if self.accesses.iter().any(|access| access.observes.is_some() && access.writes.is_some() || access.denies) {
             return false;
         }
         let reads = || self.accesses.iter().filter(|access| access.observes.is_some());
-        let last = reads().map(|access| access.deadline).max().unwrap_or(0);
+        let last_read = reads().map(|access| access.deadline).max().unwrap_or(0);
         let seen: BTreeSet<&[u8]> =
             reads().filter_map(|access| access.observes.flatten()).map(|value| &value.0[..]).collect();
         // A long value is assumed to contain everything, because searching it would take too long.
-        let holds = |value: &[u8], part: &[u8]| {
+        let contains = |value: &[u8], part: &[u8]| {
             part.is_empty()
                 || value.len() > SEARCHED_BYTES_MAX
                 || value.windows(part.len()).any(|window| window == part)
         };
         let has_no_reads = reads().next().is_none();
-        let before = self.accesses.len();
+        let old_len = self.accesses.len();
         self.accesses.retain(|access| {
             let Some(written) = access.writes.filter(|_| access.unknown) else { return true };
             let is_seen = match access.appends {
-                true => seen.iter().any(|value| holds(value, &written.0)),
+                true => seen.iter().any(|value| contains(value, &written.0)),
                 false => seen.iter().any(|value| value.starts_with(&written.0)),
             };
             // An empty append creates a missing key.
-            let is_kept = !has_no_reads && access.began <= last && (is_seen || access.appends && written.0.is_empty());
+            let is_kept =
+                !has_no_reads && access.began <= last_read && (is_seen || access.appends && written.0.is_empty());
             if !is_kept {
                 state[access.id] = Inclusion::Out;
             }
             is_kept
         });
-        self.accesses.len() < before
+        self.accesses.len() < old_len
     }
 }

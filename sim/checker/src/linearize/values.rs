@@ -1,8 +1,8 @@
 //! Represents values as numbers, so that values which no operation can distinguish share one number.
 //!
-//! The values that a key can be observed to hold are known beforehand: the results of reads, and the expected values of
-//! cas. Any other value is *junk*, unless appends can turn it into one of these. With appends, a value is represented
-//! by a range in the sorted list of observed values: all those that have it as a prefix.
+//! The observable values of a key are known beforehand: the results of reads, and the expected values of
+//! compare-and-swap. Any other value is *junk*, unless appends can turn it into one of these. With appends, a value is
+//! represented by a range in the sorted list of observed values: all those that have it as a prefix.
 
 use super::space::mix;
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ fn hash(space: u32, bytes: &[u8]) -> u64 {
     }
 }
 
-/// A prefix of observed values: exactly the key's sorted values `from..to` share these first `length` bytes.
+/// A prefix of `length` bytes. Of the key's sorted observed values, exactly those in `from..to` start with it.
 #[derive(Clone, Copy)]
 struct Node {
     key: u32,
@@ -146,8 +146,8 @@ impl<'a> Values<'a> {
 
     /// The current number of values; appends may add more.
     pub fn count(&self) -> usize {
-        let more = if self.appends { self.nodes.len() } else { self.observed.entries().len() };
-        2 * self.keys as usize + more
+        let other_values = if self.appends { self.nodes.len() } else { self.observed.entries().len() };
+        2 * self.keys as usize + other_values
     }
 
     /// Whether the component has appends.
@@ -207,8 +207,7 @@ impl<'a> Values<'a> {
         result
     }
 
-    /// The value that consists of the first `length` bytes, which the strings `from..to` have in common, followed by
-    /// `suffix`.
+    /// The value formed by appending `suffix` to the `length`-byte common prefix of the strings `from..to`.
     fn node(&mut self, key: u32, from: usize, to: usize, length: usize, suffix: &[u8]) -> u32 {
         let strings = &self.sorted[key as usize][from..to];
         let first = strings.partition_point(|string| string[length..] < *suffix);
@@ -242,8 +241,8 @@ mod tests {
         assert_eq!((values.append(0, a, b"b"), values.append(0, a, b"bc")), (ab, abc));
         let unseen = values.number(0, b"x");
         assert!(values.is_junk(unseen));
-        let gone = values.append(0, abc, b"d");
-        assert!(values.is_junk(gone) && values.append(0, gone, b"") == gone);
+        let unobservable = values.append(0, abc, b"d");
+        assert!(values.is_junk(unobservable) && values.append(0, unobservable, b"") == unobservable);
         assert_eq!(values.append(0, abc, b""), abc);
     }
 }

@@ -24,9 +24,9 @@ impl Visited {
         Self { width, words: Vec::new(), chain: Vec::new(), table: vec![NONE; 64] }
     }
 
-    /// Whether an equal or better state was visited; if not, stores this one. `sets` contains the operations in effect,
-    /// those that may end silently, and those with a known outcome. `hash` covers the known-outcome operations in
-    /// effect.
+    /// Whether a visited state equals or dominates this one; if not, stores this one. `sets` holds three bit sets: the
+    /// operations in effect, those that may end silently, and those with a known outcome. `hash` covers the operations
+    /// that are in effect and have a known outcome.
     pub fn check_and_insert(&mut self, event: usize, state: u32, hash: u64, sets: [&[u64]; 3]) -> bool {
         let [taken, silent, known] = sets;
         let position = (event as u64) << 32 | u64::from(state);
@@ -36,11 +36,11 @@ impl Visited {
             if at == NONE {
                 break;
             }
-            let (before, other) = self.chain[at as usize];
-            if other == hash && self.dominates(at, position, taken, silent, known) {
+            let (previous, stored_hash) = self.chain[at as usize];
+            if stored_hash == hash && self.dominates(at, position, taken, silent, known) {
                 return true;
             }
-            at = before;
+            at = previous;
         }
         self.add(hash, position, taken, silent);
         false
@@ -65,13 +65,13 @@ impl Visited {
         if self.table.len() <= self.chain.len() {
             self.table = vec![NONE; self.table.len() * 4];
             for at in 0..self.chain.len() {
-                let entry = self.chain[at].1 as usize & (self.table.len() - 1);
-                self.chain[at].0 = std::mem::replace(&mut self.table[entry], at as u32);
+                let bucket = self.chain[at].1 as usize & (self.table.len() - 1);
+                self.chain[at].0 = std::mem::replace(&mut self.table[bucket], at as u32);
             }
         }
-        let entry = hash as usize & (self.table.len() - 1);
-        let before = std::mem::replace(&mut self.table[entry], self.chain.len() as u32);
-        self.chain.push((before, hash));
+        let bucket = hash as usize & (self.table.len() - 1);
+        let previous = std::mem::replace(&mut self.table[bucket], self.chain.len() as u32);
+        self.chain.push((previous, hash));
         self.words.push(position);
         self.words.extend_from_slice(taken);
         self.words.extend_from_slice(silent);

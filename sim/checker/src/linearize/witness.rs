@@ -1,8 +1,8 @@
 //! Takes the order in which the cluster executed its log, and inserts the reads that bypassed the log.
 //!
-//! A read names the revision that it saw, so it belongs after the request that created this revision and before the
+//! A read reports the revision that it saw, so it belongs after the request that created this revision and before the
 //! next change. Operations that changed nothing at the same revision only have to respect real time, so they are
-//! ordered by their beginning. A stale read counts as begun before everything else.
+//! ordered by start time. A stale read is treated as starting before everything else.
 
 use super::Replay;
 use crate::history::{History, Outcome};
@@ -15,21 +15,23 @@ pub fn order(history: &History, executed: &[usize]) -> Vec<usize> {
     let mut replay = Replay::new(history);
     let mut order = Vec::with_capacity(operations.len());
     // The index in `order` of the first operation after the latest change.
-    let mut group = 0;
+    let mut group_start = 0;
     let by_begin = |id: &usize| operations[*id].earliest();
     for &id in executed {
-        let before = replay.store.revision();
+        let old_revision = replay.store.revision();
         // A mismatch is found again and reported when the whole order is certified.
         let _ = replay.step(id);
-        if replay.store.revision() != before {
-            order.extend(std::iter::from_fn(|| reads.next_if(|(revision, _)| *revision <= before)).map(|(_, id)| id));
-            order[group..].sort_by_key(by_begin);
-            group = order.len() + 1;
+        if replay.store.revision() != old_revision {
+            order.extend(
+                std::iter::from_fn(|| reads.next_if(|(revision, _)| *revision <= old_revision)).map(|(_, id)| id),
+            );
+            order[group_start..].sort_by_key(by_begin);
+            group_start = order.len() + 1;
         }
         order.push(id);
     }
     order.extend(reads.map(|(_, id)| id));
-    order[group..].sort_by_key(by_begin);
+    order[group_start..].sort_by_key(by_begin);
     order
 }
 

@@ -45,9 +45,9 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
         members.dedup();
         members
     };
-    let contradict = |one: &Cluster, two: &Cluster| {
+    let contradiction = |one: &Cluster, other: &Cluster| {
         let mut both = members(one);
-        both.extend(members(two));
+        both.extend(members(other));
         both.sort_unstable();
         both.dedup();
         Some(Err(both))
@@ -56,7 +56,7 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
     forward.sort_unstable_by_key(|cluster| cluster.first_end);
     for pair in forward.windows(2) {
         if pair[1].first_end < pair[0].last_begin {
-            return contradict(pair[0], pair[1]);
+            return contradiction(pair[0], pair[1]);
         }
     }
     // The initial value sorts first, even before operations that begin at the first event.
@@ -65,9 +65,9 @@ pub fn order(component: &Component<'_>) -> Option<Result<Vec<usize>, Vec<usize>>
         forward.iter().map(|cluster| ((start(cluster), 0, 0), *cluster)).collect();
     for cluster in clusters.iter().filter(|cluster| cluster.first_end >= cluster.last_begin && !cluster.is_idle()) {
         let begin = cluster.last_begin;
-        let before = forward.partition_point(|zone| start(zone) < begin + 1);
-        match before.checked_sub(1).map(|at| forward[at]).filter(|zone| begin < zone.last_begin) {
-            Some(zone) if cluster.first_end < zone.last_begin => return contradict(zone, cluster),
+        let earlier_zones = forward.partition_point(|zone| start(zone) < begin + 1);
+        match earlier_zones.checked_sub(1).map(|at| forward[at]).filter(|zone| begin < zone.last_begin) {
+            Some(zone) if cluster.first_end < zone.last_begin => return contradiction(zone, cluster),
             Some(zone) => sorted.push(((start(zone), 1, begin), cluster)),
             None if cluster.write == NONE => sorted.push(((0, 0, 0), cluster)),
             None => sorted.push(((begin + 1, 0, 0), cluster)),
@@ -145,7 +145,7 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     let mut position = vec![NONE; component.values.count()];
     for (at, cluster) in (0..).zip(clusters) {
         let op = if cluster.write == NONE { cluster.last } else { cluster.write };
-        if let Some(Part::Key(_, Action::Is(value) | Action::Put(value))) = parts(component, op)
+        if let Some(Part::Key(_, Action::Is(value) | Action::Put(value))) = first_part(component, op)
             && !component.values.is_junk(*value)
         {
             position[*value as usize] = at;
@@ -166,6 +166,6 @@ fn flatten_clusters(component: &Component<'_>, clusters: &[Cluster]) -> Vec<usiz
     order
 }
 
-fn parts<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a Part<'h>> {
+fn first_part<'a, 'h>(component: &'a Component<'h>, op: u32) -> Option<&'a Part<'h>> {
     component.parts.get(component.ops.get(op as usize)?.parts.0 as usize)
 }

@@ -26,7 +26,7 @@ macro_rules! kinds {
         $(impl Kind for $name {
             fn number(&self) -> Option<usize> {
                 enum Variant { $($variant,)* }
-                const FIRST: usize = count(Position::$name as usize);
+                const FIRST: usize = variant_count(Position::$name as usize);
                 let variant = match self {
                     $(Self::$variant { .. } => Variant::$variant,)*
                     $($(Self::$other { .. } => return None,)*)?
@@ -66,7 +66,7 @@ kinds! {
     StepDown {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };
-    // It is too rare for a member to learn of a commit from its own journal, so that variant is not required.
+    // A member learns of a commit from its own journal too rarely for that variant to be required.
     Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
@@ -82,7 +82,7 @@ kinds! {
 }
 
 /// Number of variants in the first `enums` rows of the table.
-const fn count(enums: usize) -> usize {
+const fn variant_count(enums: usize) -> usize {
     let (mut sum, mut row) = (0, 0);
     while row < enums {
         sum += TABLE[row].1.len();
@@ -92,7 +92,7 @@ const fn count(enums: usize) -> usize {
 }
 
 /// Number of variants that must occur.
-pub const COUNT: usize = count(TABLE.len());
+pub const COUNT: usize = variant_count(TABLE.len());
 
 /// The names of the variants that must occur, in the order of their numbers.
 pub fn names() -> impl Iterator<Item = String> {
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn variant_names_and_numbers_are_unique() {
         let names: Vec<String> = names().collect();
-        let name = |kind: &dyn Kind| names[kind.number().expect("it must occur")].as_str();
+        let name = |kind: &dyn Kind| names[kind.number().expect("the variant is a coverage goal")].as_str();
         assert_eq!(names.len(), COUNT);
         assert_eq!(name(&ReadMode::Leader), "ReadMode::Leader");
         assert_eq!(name(&Delegate::Rotate(3)), "Delegate::Rotate");

@@ -50,20 +50,20 @@ const fn value_count(limits: Limits) -> usize {
 }
 
 fn pairs(limits: Limits) -> impl Iterator<Item = (&'static str, &'static str)> {
-    limits.iter().flat_map(|(key, ends)| ends.iter().map(move |end| (*key, *end)))
+    limits.iter().flat_map(|(key, boundaries)| boundaries.iter().map(move |boundary| (*key, *boundary)))
 }
 
 /// The names of the limits, in the order of their numbers.
 pub fn names() -> impl Iterator<Item = String> {
-    let settings = pairs(CLUSTER).chain(pairs(WORKLOAD)).map(|(key, end)| format!("{key}={end}"));
+    let settings = pairs(CLUSTER).chain(pairs(WORKLOAD)).map(|(key, boundary)| format!("{key}={boundary}"));
     NODES.iter().map(|nodes| format!("nodes={nodes}")).chain(settings)
 }
 
-/// The positions, in the list of all limits, of the limits that a scenario covers.
+/// The limits that a scenario covers, as positions in the list of all limits.
 pub fn covered(scenario: &Scenario) -> impl Iterator<Item = usize> {
     let Scenario { cluster, workload, .. } = scenario;
     let nodes = NODES.iter().map(move |nodes| *nodes == cluster.nodes);
-    let cluster = pairs(CLUSTER).map(move |(key, end)| cluster.get(key).as_deref() == Some(end));
-    let workload = pairs(WORKLOAD).map(move |(key, end)| workload.get(key).as_deref() == Some(end));
+    let cluster = pairs(CLUSTER).map(move |(key, boundary)| cluster.get(key).as_deref() == Some(boundary));
+    let workload = pairs(WORKLOAD).map(move |(key, boundary)| workload.get(key).as_deref() == Some(boundary));
     nodes.chain(cluster).chain(workload).enumerate().filter(|(_, covered)| *covered).map(|(number, _)| number)
 }

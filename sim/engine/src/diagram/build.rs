@@ -28,7 +28,7 @@ const TEXT_MAX: usize = 240;
 pub struct Builder {
     nodes: u8,
     diagram: Diagram,
-    /// Messages with copies still in flight.
+    /// Messages that still have a copy in flight.
     in_flight: BTreeMap<MessageId, InFlight>,
     kinds: BTreeMap<MessageKind, usize>,
     views: Vec<View>,
@@ -125,27 +125,27 @@ impl Builder {
             | TraceEvent::Lost { .. }
             | TraceEvent::Held { .. }
             | TraceEvent::Stuck { .. }
-            | TraceEvent::Delivered { .. } => self.message(at, event),
+            | TraceEvent::Delivered { .. } => self.on_message_event(at, event),
             TraceEvent::Written { .. } | TraceEvent::Synced { .. } | TraceEvent::SyncFailed { .. } => {
-                self.disk(at, event)
+                self.on_disk_event(at, event)
             }
-            TraceEvent::Begun { .. } | TraceEvent::Ended { .. } => self.operation(at, event),
+            TraceEvent::Begun { .. } | TraceEvent::Ended { .. } => self.on_operation_event(at, event),
             TraceEvent::Started { .. }
             | TraceEvent::Crashed { .. }
             | TraceEvent::Fenced { .. }
             | TraceEvent::Stopped { .. } => {
-                self.incarnation(at, event);
+                self.on_incarnation_event(at, event);
             }
             TraceEvent::Paused { end } => drop(self.paused.entry(self.lane(*end)).or_insert(at)),
-            TraceEvent::Resumed { end } => self.resumed(at, self.lane(*end)),
+            TraceEvent::Resumed { end } => self.end_pause(at, self.lane(*end)),
             TraceEvent::Noted { node, note } => self.add_note(at, *node, note),
             TraceEvent::ClientNoted { client, note } => {
                 let lane = self.nodes + client;
                 if let Some(label) = of_client_note(note) {
-                    self.mark(at, Some(lane), label);
+                    self.add_label(at, Some(lane), label);
                 }
             }
-            _ => self.fault(at, event),
+            _ => self.on_fault_event(at, event),
         }
     }
 
@@ -173,7 +173,7 @@ impl Builder {
         }
         self.close_cuts(end, |_| true);
         self.diagram.writes.iter_mut().filter(|write| write.how == WriteStatus::Open).for_each(|write| write.to = end);
-        self.diagram.operations.iter_mut().filter(|one| one.how == OperationStatus::Open).for_each(|one| one.to = end);
+        self.diagram.operations.iter_mut().filter(|op| op.how == OperationStatus::Open).for_each(|op| op.to = end);
         self.diagram.ended = end;
         self.diagram.shown = (0, end);
         self.diagram.verdict = verdict(scenario, outcome);
@@ -190,7 +190,7 @@ impl Builder {
     }
 
     /// The number of a view, in order of first appearance. The views are sorted at the end.
-    fn view(&mut self, view: View) -> usize {
+    fn view_number(&mut self, view: View) -> usize {
         if let Some(position) = self.views.iter().rposition(|known| *known == view) {
             return position;
         }
@@ -210,7 +210,7 @@ impl Builder {
         messages.chain(spans).chain(marks).flatten().for_each(|view| *view = rank[*view]);
     }
 
-    fn message(&mut self, at: u64, event: &TraceEvent) {
+    fn on_message_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::Sent { message_id, from, to, subject, text } => {
                 let (position, kinds) = (self.diagram.messages.len(), &mut self.diagram.kinds);
@@ -222,7 +222,7 @@ impl Builder {
                     from: self.lane(*from),
                     to: self.lane(*to),
                     kind,
-                    view: subject.view.map(|view| self.view(view)),
+                    view: subject.view.map(|view| self.view_number(view)),
                     index: subject.index.map(|index| index.0),
                     sent: at,
                     text: truncated(text),
@@ -260,7 +260,7 @@ impl Builder {
         }
     }
 
-    fn disk(&mut self, at: u64, event: &TraceEvent) {
+    fn on_disk_event(&mut self, at: u64, event: &TraceEvent) {
         let (key, how) = match event {
             TraceEvent::Written { node, incarnation, op, file, work, facts } => {
                 let mut text = format!("{work} {file}");
@@ -284,7 +284,7 @@ impl Builder {
         }
     }
 
-    fn operation(&mut self, at: u64, event: &TraceEvent) {
+    fn on_operation_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::Begun { client, number, request, .. } => {
                 self.operations.insert((*client, *number), self.diagram.operations.len());
@@ -314,13 +314,13 @@ impl Builder {
         }
     }
 
-    fn incarnation(&mut self, at: u64, event: &TraceEvent) {
+    fn on_incarnation_event(&mut self, at: u64, event: &TraceEvent) {
         let (node, text) = match event {
             TraceEvent::Started { node, incarnation } => {
                 if let Some((from, text)) = self.members[usize::from(node.0)].down.take() {
                     self.span(node.0, LaneState::Down, (from, at), text, None);
                 }
-                return self.plain(at, Some(node.0), "starts", 1, format!("start number {incarnation}"));
+                return self.add_mark(at, Some(node.0), "starts", 1, format!("start number {incarnation}"));
             }
             TraceEvent::Crashed { node, power: true } => (*node, "power lost".to_string()),
             TraceEvent::Crashed { node, power: false } => (*node, "process crashed".to_string()),
@@ -329,7 +329,7 @@ impl Builder {
             other => unreachable!("{other:?} begins and ends no incarnation"),
         };
         self.end_states(at, node);
-        self.resumed(at, node.0);
+        self.end_pause(at, node.0);
         for (key, position) in std::mem::take(&mut self.writes) {
             if key.0 == node {
                 let write = &mut self.diagram.writes[position];
@@ -338,7 +338,7 @@ impl Builder {
                 self.writes.insert(key, position);
             }
         }
-        self.plain(at, Some(node.0), "down", 1, text.clone());
+        self.add_mark(at, Some(node.0), "down", 1, text.clone());
         self.members[usize::from(node.0)].down = Some((at, text));
     }
 
@@ -351,29 +351,29 @@ impl Builder {
         ];
         for (state, span, text) in ended {
             if let Some((from, view)) = span {
-                let number = self.view(view);
+                let number = self.view_number(view);
                 self.span(node.0, state, (from, at), format!("{text} {view}"), Some(number));
             }
         }
     }
 
-    fn resumed(&mut self, at: u64, lane: u8) {
+    fn end_pause(&mut self, at: u64, lane: u8) {
         if let Some(from) = self.paused.remove(&lane) {
             self.span(lane, LaneState::Paused, (from, at), "paused".to_string(), None);
         }
     }
 
-    /// Adds a trace event of a member and updates the member's state.
+    /// Adds a mark for a member's trace event and updates the member's state.
     fn add_note(&mut self, at: u64, node: NodeId, note: &Note) {
-        self.mark(at, Some(node.0), of_note(note));
+        self.add_label(at, Some(node.0), of_note(note));
         let member = &mut self.members[usize::from(node.0)];
         let follows = match note {
             Note::Opened { promised, .. } => Some(*promised),
             Note::Promised { view } | Note::Candidate { view } => Some(*view),
             _ => None,
         };
-        let changes = follows.filter(|view| member.follows.is_none_or(|(_, before)| before != *view));
-        if let Some(view) = changes {
+        let new_view = follows.filter(|view| member.follows.is_none_or(|(_, before)| before != *view));
+        if let Some(view) = new_view {
             let before = member.follows.replace((at, view));
             let candidacy = member.candidate.take_if(|(_, candidacy)| *candidacy != view);
             self.end_state(at, node, LaneState::Follows, before, "has promised");
@@ -399,12 +399,12 @@ impl Builder {
 
     fn end_state(&mut self, at: u64, node: NodeId, state: LaneState, span: Option<(u64, View)>, text: &str) {
         if let Some((from, view)) = span {
-            let number = self.view(view);
+            let number = self.view_number(view);
             self.span(node.0, state, (from, at), format!("{text} {view}"), Some(number));
         }
     }
 
-    fn fault(&mut self, at: u64, event: &TraceEvent) {
+    fn on_fault_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::Acted { action, it, .. } => {
                 self.plan = truncated(&action.to_string());
@@ -413,10 +413,10 @@ impl Builder {
                     Action::Client { .. } => return,
                     action => target(action, *it).map(|node| node.0),
                 };
-                self.plain(at, lane, "plan", 1, self.plan.clone());
+                self.add_mark(at, lane, "plan", 1, self.plan.clone());
             }
             TraceEvent::NoEffect { .. } => {
-                self.plain(at, None, "in vain", 2, format!("{}: changes nothing", self.plan))
+                self.add_mark(at, None, "in vain", 2, format!("{}: changes nothing", self.plan))
             }
             TraceEvent::CutOff { block, links } | TraceEvent::Clogged { block, links } => {
                 let links = links.iter().map(|(from, to)| (self.lane(*from), self.lane(*to))).collect();
@@ -431,14 +431,14 @@ impl Builder {
             TraceEvent::CutEnded { block: None } => self.close_cuts(at, |_| true),
             TraceEvent::Healed { nodes } => {
                 let (nodes, members) = (*nodes, self.nodes);
-                let works = |end: u8| end >= members || nodes.contains(NodeId(end));
+                let is_healed = |end: u8| end >= members || nodes.contains(NodeId(end));
                 self.close_cuts(at, |cut| {
-                    cut.links.iter().all(|(a, b)| *a >= members || *b >= members || works(*a) && works(*b))
+                    cut.links.iter().all(|(a, b)| *a >= members || *b >= members || is_healed(*a) && is_healed(*b))
                 });
                 for (node, disk) in nodes.iter().flat_map(|node| [(node, false), (node, true)]) {
                     self.end_slowdown(at, node, disk);
                 }
-                self.plain(at, None, "healed", 1, event.to_string());
+                self.add_mark(at, None, "healed", 1, event.to_string());
             }
             TraceEvent::Slowed { node, what, by } => {
                 let disk = *what == Slow::Disk;
@@ -447,28 +447,32 @@ impl Builder {
                     self.slow.insert((*node, disk), (at, *by));
                 }
             }
-            TraceEvent::Fault { node, text } => self.plain(at, Some(node.0), text.label, 1, event.to_string()),
-            TraceEvent::Refused { node, .. } => self.plain(at, Some(node.0), "refuses to start", 1, event.to_string()),
-            TraceEvent::PowerLost { node, .. } => self.plain(at, Some(node.0), "unsynced", 2, event.to_string()),
-            TraceEvent::OutputsDropped { node, .. } => self.plain(at, Some(node.0), "cut short", 2, event.to_string()),
+            TraceEvent::Fault { node, text } => self.add_mark(at, Some(node.0), text.label, 1, event.to_string()),
+            TraceEvent::Refused { node, .. } => {
+                self.add_mark(at, Some(node.0), "refuses to start", 1, event.to_string())
+            }
+            TraceEvent::PowerLost { node, .. } => self.add_mark(at, Some(node.0), "unsynced", 2, event.to_string()),
+            TraceEvent::OutputsDropped { node, .. } => {
+                self.add_mark(at, Some(node.0), "cut short", 2, event.to_string())
+            }
             TraceEvent::Chosen { view, index, .. } => {
                 let (text, index, view) = (format!("{index} is chosen in {view}"), Some(*index), Some(*view));
-                self.mark(at, None, Label { what: "chosen", rank: 2, text, index, view });
+                self.add_label(at, None, Label { what: "chosen", rank: 2, text, index, view });
             }
             TraceEvent::ClientCrashed { client } => {
-                self.resumed(at, self.nodes + client);
-                self.plain(at, Some(self.nodes + client), "crashes", 1, event.to_string());
+                self.end_pause(at, self.nodes + client);
+                self.add_mark(at, Some(self.nodes + client), "crashes", 1, event.to_string());
             }
             TraceEvent::Claim { client, label, .. } => {
-                self.plain(at, Some(self.nodes + client), label, 2, event.to_string());
+                self.add_mark(at, Some(self.nodes + client), label, 2, event.to_string());
             }
             TraceEvent::Disconnected { client } => {
-                self.plain(at, Some(self.nodes + client), "disconnected", 1, event.to_string());
+                self.add_mark(at, Some(self.nodes + client), "disconnected", 1, event.to_string());
             }
             TraceEvent::Connected { client, .. } | TraceEvent::Broken { client, .. } => {
-                self.plain(at, Some(self.nodes + client), "link", 3, event.to_string());
+                self.add_mark(at, Some(self.nodes + client), "link", 3, event.to_string());
             }
-            TraceEvent::Link { node, .. } => self.plain(at, Some(node.0), "link", 3, event.to_string()),
+            TraceEvent::Link { node, .. } => self.add_mark(at, Some(node.0), "link", 3, event.to_string()),
             _ => {}
         }
     }
@@ -480,9 +484,9 @@ impl Builder {
         }
     }
 
-    fn close_cuts(&mut self, to: u64, over: impl Fn(&OpenCut) -> bool) {
+    fn close_cuts(&mut self, to: u64, has_ended: impl Fn(&OpenCut) -> bool) {
         for (key, cut) in std::mem::take(&mut self.cuts) {
-            if over(&cut) {
+            if has_ended(&cut) {
                 let OpenCut { from, text, links, .. } = cut;
                 self.diagram.cuts.push(Cut { from, to, text, links });
             } else {
@@ -491,13 +495,13 @@ impl Builder {
         }
     }
 
-    fn plain(&mut self, at: u64, lane: Option<u8>, what: &'static str, rank: u8, text: String) {
-        self.mark(at, lane, Label { what, rank, text, index: None, view: None });
+    fn add_mark(&mut self, at: u64, lane: Option<u8>, what: &'static str, rank: u8, text: String) {
+        self.add_label(at, lane, Label { what, rank, text, index: None, view: None });
     }
 
-    fn mark(&mut self, at: u64, lane: Option<u8>, label: Label) {
+    fn add_label(&mut self, at: u64, lane: Option<u8>, label: Label) {
         let Label { what, rank, text, index, view } = label;
-        let view = view.map(|view| self.view(view));
+        let view = view.map(|view| self.view_number(view));
         let (text, index) = (truncated(text.trim()), index.map(|index| index.0));
         self.diagram.marks.push(Mark { lane, at, what, rank, text, index, view });
     }

@@ -72,7 +72,7 @@ pub fn of_client_note(note: &ClientNote) -> Option<Label> {
     Some(Label { what, rank, text, index: None, view: None })
 }
 
-/// The group of a kind of message, which determines its colour.
+/// The family that a message kind belongs to, which determines its colour.
 pub fn family(kind: MessageKind) -> &'static str {
     match kind {
         MessageKind::PreVote

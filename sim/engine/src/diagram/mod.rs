@@ -38,7 +38,7 @@ pub struct Window {
     pub from: u64,
     /// Hides everything that began after this time, in nanoseconds.
     pub to: u64,
-    /// Shows at most this many of the latest events.
+    /// Shows at most this many events, keeping the latest.
     pub most: usize,
 }
 
@@ -79,26 +79,26 @@ pub fn diagram_of_steps(
 
 /// Removes everything outside the time window, and the oldest events in excess of `window.most`.
 fn trim_to_window(diagram: &mut Diagram, window: Window) {
-    let whole = diagram.size();
+    let total = diagram.size();
     let (mut from, to) = (window.from, window.to.min(diagram.ended));
-    keep(diagram, from, to);
-    let chosen = diagram.size();
-    if chosen > window.most {
-        let mut ends = ends(diagram);
+    retain_between(diagram, from, to);
+    let in_window = diagram.size();
+    if in_window > window.most {
+        let mut ends = end_times(diagram);
         ends.sort_unstable_by_key(|end| std::cmp::Reverse(*end));
         from = ends[window.most] + 1;
-        keep(diagram, from, to);
+        retain_between(diagram, from, to);
     }
     diagram.shown = (from.min(to), to);
-    let (left, millis) = (whole - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
-    if left > 0 {
-        let why = if diagram.size() < chosen {
+    let (omitted, millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
+    if omitted > 0 {
+        let why = if diagram.size() < in_window {
             format!("a page shows {} at most, the last ones", window.most)
         } else {
             "that is the part that was asked for".to_string()
         };
         diagram.left_out = Some(format!(
-            "Shown is {} to {} of {}; {left} of {whole} events are left out: {why}. See --from, --to and --most.",
+            "Shown is {} to {} of {}; {omitted} of {total} events are left out: {why}. See --from, --to and --most.",
             millis(from),
             millis(to),
             millis(diagram.ended)
@@ -107,7 +107,7 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
 }
 
 /// The end time of every event.
-fn ends(diagram: &Diagram) -> Vec<u64> {
+fn end_times(diagram: &Diagram) -> Vec<u64> {
     let messages = diagram.messages.iter().map(model::Message::last);
     let marks = diagram.marks.iter().map(|mark| mark.at);
     let writes = diagram.writes.iter().map(|write| write.to);
@@ -116,7 +116,7 @@ fn ends(diagram: &Diagram) -> Vec<u64> {
 }
 
 /// Removes everything that ended before `from` or began after `to`.
-fn keep(diagram: &mut Diagram, from: u64, to: u64) {
+fn retain_between(diagram: &mut Diagram, from: u64, to: u64) {
     diagram.messages.retain(|message| message.last() >= from && message.sent <= to);
     diagram.marks.retain(|mark| (from..=to).contains(&mark.at));
     diagram.writes.retain(|write| write.to >= from && write.from <= to);
@@ -137,8 +137,9 @@ pub fn html(diagram: &Diagram) -> String {
     // A single pass from front to back, so that a placeholder inside an inserted part is not replaced.
     let mut page = String::with_capacity(data.len() + 64 * 1024);
     let mut rest = PAGE;
-    for (position, part) in parts {
-        let (before, after) = rest.split_once(position).expect("the template has a place for each part, in this order");
+    for (placeholder, part) in parts {
+        let (before, after) =
+            rest.split_once(placeholder).expect("the template has a place for each part, in this order");
         page.push_str(before);
         page.push_str(&part);
         rest = after;

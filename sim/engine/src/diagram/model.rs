@@ -17,7 +17,7 @@ pub struct Diagram {
     pub shown: (u64, u64),
     /// The time at which the run ended.
     pub ended: u64,
-    /// A sentence about the part that is not shown.
+    /// A sentence that says which part of the run is omitted.
     pub left_out: Option<String>,
     /// First members, then clients.
     pub lanes: Vec<Lane>,
@@ -137,7 +137,7 @@ pub enum LaneState {
     Follows,
     /// Is a candidate and collects promises.
     Stands,
-    /// Leads, according to its own trace events.
+    /// Is the leader, according to its own trace events.
     Leads,
     /// Has a slow disk or slow links.
     Slow,

@@ -42,7 +42,7 @@ fn every_message_is_delivered_lost_or_in_flight() {
         });
         let (diagram, again) =
             diagram(&mut World::default(), "", "", &scenario, Window { most: usize::MAX, ..Window::default() });
-        assert_eq!(outcome, again, "seed {seed}: drawing changes nothing");
+        assert_eq!(outcome, again, "seed {seed}: drawing does not affect the run");
         let ends = |how| diagram.messages.iter().flat_map(|one| &one.ends).filter(|end| end.how == how).count();
         assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
@@ -68,13 +68,13 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     assert_eq!((down.lane, down.from, down.to), (1, 400_000_000, 500_000_000));
     for span in &diagram.spans {
         assert!(span.from <= span.to && span.to <= diagram.ended, "{span:?}");
-        let beside = |other: &&model::Span| {
+        let excluded_by_span = |other: &&model::Span| {
             span.what == LaneState::Down
                 && other.what != LaneState::Down
                 && other.what != LaneState::Slow
                 && other.lane == span.lane
         };
-        for other in diagram.spans.iter().filter(beside) {
+        for other in diagram.spans.iter().filter(excluded_by_span) {
             assert!(other.to <= span.from || span.to <= other.from, "{other:?} while {span:?}");
         }
     }
@@ -89,7 +89,7 @@ fn a_violation_is_shown_with_its_time() {
     let diagram = drawn(&text, Window::default());
     assert_eq!((diagram.verdict.oracle, diagram.verdict.time), (Some("liveness"), Some(951_000_000)));
     assert_eq!((diagram.counts().violations, diagram.ended), (1, 951_000_000));
-    assert!(diagram.verdict.expected.is_some(), "the scenario says that nothing is violated");
+    assert!(diagram.verdict.expected.is_some(), "the scenario expects no violation");
 }
 
 #[test]
@@ -99,28 +99,28 @@ fn values_are_escaped_in_html() {
     assert!(diagram.operations.iter().any(|operation| operation.asked.contains("</script><!--")));
     assert_eq!((page.matches("</script").count(), page.matches("<!--").count()), (2, 0));
     let (_, rest) = page.split_once("id=\"data\">").expect("the page has data");
-    let (json, _) = rest.split_once("</script>").expect("it ends");
-    let data: serde_json::Value = serde_json::from_str(json).expect("it is JSON");
+    let (json, _) = rest.split_once("</script>").expect("the data element is closed");
+    let data: serde_json::Value = serde_json::from_str(json).expect("the data is JSON");
     assert_eq!(data["scenario"].as_str(), Some(HOSTILE));
     for reference in ["http:", "https:", "url(", "@import", " src="] {
-        assert!(!page.contains(reference), "{reference} reaches out of the page");
+        assert!(!page.contains(reference), "{reference} refers to an external resource");
     }
-    assert_eq!(page, html(&drawn(HOSTILE, Window::default())), "the same run is the same page");
+    assert_eq!(page, html(&drawn(HOSTILE, Window::default())), "the same run yields the same page");
 }
 
 #[test]
 fn page_size_is_limited_and_truncation_is_reported() {
     let whole = drawn(HOSTILE, Window::default());
-    let few = drawn(HOSTILE, Window { most: 100, ..Window::default() });
-    assert!(few.size() <= 100 && few.size() > 50, "{}", few.size());
-    let left_out = few.left_out.as_deref().expect("it says so");
-    let numbers = format!("{} of {} events are left out", whole.size() - few.size(), whole.size());
+    let truncated = drawn(HOSTILE, Window { most: 100, ..Window::default() });
+    assert!(truncated.size() <= 100 && truncated.size() > 50, "{}", truncated.size());
+    let left_out = truncated.left_out.as_deref().expect("the omission is reported");
+    let numbers = format!("{} of {} events are left out", whole.size() - truncated.size(), whole.size());
     assert!(left_out.contains(&numbers) && left_out.contains("100 at most"), "{left_out}");
-    assert_eq!(few.shown.1, few.ended, "the end is what is kept");
+    assert_eq!(truncated.shown.1, truncated.ended, "the end of the run is kept");
 
     let part = drawn(HOSTILE, Window { from: 650_000_000, to: 750_000_000, ..Window::default() });
     assert_eq!(part.shown, (650_000_000, 750_000_000));
-    assert!(part.left_out.expect("it says so").contains("asked for"));
+    assert!(part.left_out.expect("the omission is reported").contains("asked for"));
     assert!(part.marks.iter().all(|mark| (650_000_000..=750_000_000).contains(&mark.at)));
-    assert_eq!(part.cuts.len(), 1, "a fault is included if any part of it is");
+    assert_eq!(part.cuts.len(), 1, "a fault that overlaps the window is included");
 }

@@ -33,7 +33,7 @@ pub const DROPPED: &[(&str, &str)] = &[
     ("round", "counts heartbeats, and their answers are not explored"),
     ("grown", "a sum over the whole incarnation, only for snapshots by size, which are off"),
 ];
-/// Fields that only decide what the journal writes. They do not matter once no further crash is possible.
+/// Fields that affect only what the journal writes. They do not matter once no further crash is possible.
 const DROPPED_IF_CRASH_FREE: &[&str] = &["recorded_commit_index", "promise_ticket"];
 
 /// The retransmission backoff stops growing after this many retries.
@@ -44,7 +44,7 @@ const STALLS_MAX: u64 = 2;
 /// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no
 /// further crash is possible.
 pub fn canonical_form(text: &str, now: Time, crash_free: bool) -> String {
-    let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value(&text[start..])]);
+    let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value_len(&text[start..])]);
     let durable = (number(journal, "synced"), number(journal, "durable"));
     Reader { now, crash_free, journal, durable }.reduce(text)
 }
@@ -78,7 +78,7 @@ impl Reader<'_> {
             let Some(replacement) = self.replacement_for(word, is_field, &text[at..]) else { continue };
             // A time is a single word. Every other replaced word is followed by a value, which is skipped too.
             if is_field || word == "Ticket" {
-                at += value(&text[at..]);
+                at += value_len(&text[at..]);
             }
             canonical_form.push_str(&text[copied..start]);
             canonical_form.push_str(&replacement);
@@ -95,17 +95,17 @@ impl Reader<'_> {
                 Some([field(self.journal, "snapshots"), staged].into_iter().flatten().collect())
             }
             // The state of the service is opaque and is copied verbatim.
-            "service" if is_field => Some(rest[..value(rest)].to_string()),
-            "resent" if is_field => Some(capped(RESENT_MAX, &rest[2..value(rest)])),
-            "stalls" if is_field => Some(capped(STALLS_MAX, &rest[2..value(rest)])),
+            "service" if is_field => Some(rest[..value_len(rest)].to_string()),
+            "resent" if is_field => Some(capped_count(RESENT_MAX, &rest[2..value_len(rest)])),
+            "stalls" if is_field => Some(capped_count(STALLS_MAX, &rest[2..value_len(rest)])),
             // The number of the latest request for missing entries.
-            "counter" if is_field => Some(capped(FETCHES_MAX, &rest[2..value(rest)])),
+            "counter" if is_field => Some(capped_count(FETCHES_MAX, &rest[2..value_len(rest)])),
             // A numeric `begun` is the log length when a snapshot began, and is dropped. Other fields of that name are
             // times, which matter.
-            "begun" if is_field && rest[2..value(rest)].trim().parse::<u64>().is_ok() => Some(String::new()),
-            "withheld" if is_field => Some(self.withheld(&rest[..value(rest)])),
+            "begun" if is_field && rest[2..value_len(rest)].trim().parse::<u64>().is_ok() => Some(String::new()),
+            "withheld" if is_field => Some(self.withheld(&rest[..value_len(rest)])),
             "Ticket" => {
-                let ticket = &rest[..value(rest)];
+                let ticket = &rest[..value_len(rest)];
                 let ahead = |name, durable| number(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
@@ -121,7 +121,7 @@ impl Reader<'_> {
         let mut canonical_form = String::new();
         let mut rest = text.find('[').map_or("", |start| &text[start + 1..]);
         while rest.starts_with('(') {
-            let (element, after) = rest.split_at(value(rest));
+            let (element, after) = rest.split_at(value_len(rest));
             let effect = element.split_once("}, ").map_or(element, |(_, effect)| effect);
             if !effects.contains(&effect) {
                 effects.push(effect);
@@ -133,9 +133,9 @@ impl Reader<'_> {
     }
 }
 
-/// Caps a count at `most`.
-fn capped(most: u64, count: &str) -> String {
-    count.trim().parse().map_or_else(|_| count.to_string(), |count: u64| format!("#{}", count.min(most)))
+/// Caps a count at `limit`.
+fn capped_count(limit: u64, count: &str) -> String {
+    count.trim().parse().map_or_else(|_| count.to_string(), |count: u64| format!("#{}", count.min(limit)))
 }
 
 fn is_dropped(word: &str, crash_free: bool) -> bool {
@@ -145,7 +145,7 @@ fn is_dropped(word: &str, crash_free: bool) -> bool {
 /// The value of the first field with this name.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let start = text.find(&format!(" {name}: "))? + name.len() + 3;
-    Some(&text[start..start + value(&text[start..])])
+    Some(&text[start..start + value_len(&text[start..])])
 }
 
 fn number(text: &str, name: &str) -> u64 {
@@ -153,7 +153,7 @@ fn number(text: &str, name: &str) -> u64 {
 }
 
 /// The length in bytes of the value at the start of `text`, up to the comma or bracket that follows it.
-fn value(text: &str) -> usize {
+fn value_len(text: &str) -> usize {
     let (mut depth, mut quoted, mut escaped) = (0, false, false);
     for (at, byte) in text.bytes().enumerate() {
         match byte {

@@ -1,7 +1,8 @@
 //! Checks that merged members behave alike.
 //!
-//! The search merges members whose canonical form is equal. Here two such members get the same events. If their results
-//! have equal canonical form again, and they send the same messages, then no later event can tell them apart either.
+//! The search merges members with equal canonical forms. This module feeds the same events to two such members. If
+//! their successors also have equal canonical forms, they send the same messages, then no later event can tell them
+//! apart either.
 
 use super::{
     member::{Environment, ExploredMember},
@@ -12,11 +13,11 @@ use std::collections::BTreeSet;
 /// Maximum number of messages that are delivered to one pair of merged members.
 const MESSAGES_MAX: usize = 24;
 
-/// Compares `member` with the member `into`, with which it was merged. The error names the event after which they
+/// Compares `member` with the member that it was merged into, `into`. The error names the event after which they
 /// differ.
 pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Environment) -> Result<(), String> {
     let summary = tables.summaries[into as usize];
-    let own = [
+    let local_events = [
         summary.next_view.map(EventCode::campaign),
         summary.accepts_write.then_some(EventCode::REQUEST),
         summary.writes.then_some(EventCode::SYNC),
@@ -28,7 +29,7 @@ pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Enviro
     let stride = messages.len().div_ceil(MESSAGES_MAX).max(1);
     let received = messages.iter().skip(into as usize % stride).step_by(stride);
     let received = received.map(|message| tables.receive(into, *message));
-    for code in own.into_iter().flatten().chain(received) {
+    for code in local_events.into_iter().flatten().chain(received) {
         let event = tables.event(code);
         let [one, other] = [&tables.members[into as usize], member].map(|member| tables.results(member, code, env));
         if one.len() != other.len() || one.iter().zip(&other).any(|(one, other)| !is_alike(one, other)) {
@@ -44,10 +45,10 @@ pub fn compare(tables: &Tables, into: u32, member: &ExploredMember, env: &Enviro
 /// is one.
 pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Option<u32> {
     let successors = tables.successors();
-    let mut open: Vec<(u32, u32)> =
+    let mut worklist: Vec<(u32, u32)> =
         pruned.iter().map(|key| ((key >> 32) as u32, EventCode(*key as u32).message())).collect();
-    let mut seen: BTreeSet<(u32, u32)> = open.iter().copied().collect();
-    while let Some((member, message)) = open.pop() {
+    let mut seen: BTreeSet<(u32, u32)> = worklist.iter().copied().collect();
+    while let Some((member, message)) = worklist.pop() {
         for next in successors.get(&member).into_iter().flatten().filter(|next| **next != member) {
             if !seen.insert((*next, message)) {
                 continue;
@@ -64,7 +65,7 @@ pub fn wrongly_pruned(tables: &Tables, pruned: &[Key], env: &Environment) -> Opt
             if !has_no_effect {
                 return Some(message);
             }
-            open.push((*next, message));
+            worklist.push((*next, message));
         }
     }
     None
@@ -87,7 +88,8 @@ fn difference(one: &[Computed], other: &[Computed]) -> Option<String> {
         return Some(format!("one sends {:?}, the other {:?}", one.sent, other.sent));
     }
     let (one, other) = (one.member.canonical_form(), other.member.canonical_form());
-    let same = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
-    let excerpt = |text: &str| text.get(same.saturating_sub(60)..(same + 40).min(text.len())).map(str::to_string);
+    let common_len = one.bytes().zip(other.bytes()).take_while(|(one, other)| one == other).count();
+    let excerpt =
+        |text: &str| text.get(common_len.saturating_sub(60)..(common_len + 40).min(text.len())).map(str::to_string);
     Some(format!("\"{}\" and \"{}\"", excerpt(&one)?, excerpt(&other)?))
 }

@@ -39,12 +39,12 @@ pub fn explore(setup: &Setup, limits: Limits) -> Result<Explored, String> {
     loop {
         #[expect(clippy::disallowed_types, reason = "how long a search may take is real time; no state depends on it")]
         let began = std::time::Instant::now();
-        let is_over = |report: &Report| {
+        let should_stop = |report: &Report| {
             report.states >= limits.states || limits.time.is_some_and(|limit| began.elapsed() >= limit)
         };
         let mut search = Search::new(setup, limits.jobs)?;
         search.kept.clone_from(&kept);
-        let report = search.run(&is_over);
+        let report = search.run(&should_stop);
         if let Some((path, finding)) = &report.found {
             let trail = Trail::of(&search, path, finding)?;
             return Ok(Explored { verdict: Verdict::Broken(finding.clone(), Box::new(trail)), report });

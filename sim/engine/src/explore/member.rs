@@ -1,6 +1,6 @@
 //! One member of the explored cluster: the real node with its disk, and everything that its driver does.
 //!
-//! An [`ExploredMember`] is a value. Applying an [`Event`] to it gives its possible next values, each with the messages
+//! An [`ExploredMember`] is a value. Applying an [`Event`] to it yields its possible successors, each with the messages
 //! that it sent. The driver is minimal: it feeds one input, ends the loop iteration, and starts the disk operations
 //! that the node asks for. The clock advances only in events that explicitly let time pass.
 
@@ -109,7 +109,7 @@ pub struct ExploredMember {
     /// Disk operations in progress, in the order in which they were started.
     pending: VecDeque<(OpId, DiskAction)>,
     pub record: Record,
-    /// Whether the member leads, according to its own trace events.
+    /// Whether the member is the leader, according to its own trace events.
     pub leads: bool,
     /// Whether the member leads and accepts requests.
     pub open: bool,
@@ -124,7 +124,7 @@ pub struct ExploredMember {
 }
 
 impl ExploredMember {
-    /// Opens a member on its disk, and connects it to all others. It sends `Hello` when its disk is ready.
+    /// Opens a member from its disk, and connects it to all others. It sends `Hello` when its disk is ready.
     pub fn open(
         config: &NodeConfig,
         program: &Program,
@@ -181,7 +181,7 @@ impl ExploredMember {
         !self.pending.is_empty()
     }
 
-    /// Whether a write waits for room in the window. Further writes would only make the waiting batch longer.
+    /// Whether a client write is waiting for room in the window. Further writes would only enlarge the queued batch.
     pub fn has_queue(&self) -> bool {
         self.node.report().queued.used > 0
     }
@@ -202,15 +202,15 @@ impl ExploredMember {
         for output in out {
             match output {
                 Output::Send { to, message } => {
-                    self.note_promise(&message);
+                    self.record_promise(&message);
                     sent.extend(to.iter().map(|to| (to, message.clone())));
                 }
                 Output::Disk { op, action } => {
-                    self.record_event(|member| member.written(op, &action));
+                    self.record_event(|member| member.written_event(op, &action));
                     self.pending.push_back((op, action));
                 }
                 Output::Note(note) => {
-                    self.note(&note);
+                    self.on_note(&note);
                     self.record_event(|member| TraceEvent::Noted { node: member.id, note });
                 }
                 Output::Fence(fault) => {
@@ -291,7 +291,7 @@ impl ExploredMember {
         }
     }
 
-    fn written(&self, op: OpId, action: &DiskAction) -> TraceEvent {
+    fn written_event(&self, op: OpId, action: &DiskAction) -> TraceEvent {
         let (work, facts) = match action {
             DiskAction::Create { .. } | DiskAction::Reuse { .. } => (DiskWork::Create, Vec::new()),
             DiskAction::Write { file, writes } => (DiskWork::Write, facts(*file, writes)),
@@ -316,14 +316,14 @@ impl ExploredMember {
         self.finding.get_or_insert((oracle, text));
     }
 
-    fn note(&mut self, note: &Note) {
+    fn on_note(&mut self, note: &Note) {
         match note {
             Note::Committed { index, digest, .. } => {
                 self.record.committed.insert((*index, *digest));
             }
             Note::Applied { index, state_hash, .. } => {
-                let before = self.record.executed.insert(*index, *state_hash);
-                if before.is_some_and(|before| before != *state_hash) {
+                let previous = self.record.executed.insert(*index, *state_hash);
+                if previous.is_some_and(|previous| previous != *state_hash) {
                     let text = format!("{} executes index {index} twice, with different results", self.id);
                     self.report_violation(Oracle::Application, text);
                 }
@@ -338,7 +338,7 @@ impl ExploredMember {
     }
 
     /// Records the promise that a sent message implies. Other members rely on it from now on.
-    fn note_promise(&mut self, message: &PeerMessage) {
+    fn record_promise(&mut self, message: &PeerMessage) {
         let view = match message {
             PeerMessage::Promise(promise) => promise.view,
             PeerMessage::Prepare { view, .. }
@@ -354,10 +354,10 @@ impl ExploredMember {
     /// The possible results of an event.
     pub fn successors_unguarded(&self, event: &Event, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         if let Event::Crash { last } = event {
-            return self.crashes(*last, env);
+            return self.crash_outcomes(*last, env);
         }
         let (mut next, mut sent) = (self.clone(), Vec::new());
-        next.take(event, env, &mut sent);
+        next.apply_event(event, env, &mut sent);
         if next.crash_free {
             next.sync(&mut sent);
         }
@@ -378,7 +378,7 @@ impl ExploredMember {
         self.crash_free = true;
     }
 
-    fn take(&mut self, event: &Event, env: &Environment, sent: &mut Vec<Sent>) {
+    fn apply_event(&mut self, event: &Event, env: &Environment, sent: &mut Vec<Sent>) {
         match event {
             Event::Receive { from, message } => {
                 self.feed(Input::Peer { from: *from, message: message.clone() }, sent);
@@ -451,18 +451,18 @@ impl ExploredMember {
 
     /// The possible states of the member after a crash: one for each subset of the pending disk operations that could
     /// have completed.
-    fn crashes(&self, last: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
+    fn crash_outcomes(&self, last: bool, env: &Environment) -> Vec<(ExploredMember, Vec<Sent>)> {
         let mut found: BTreeMap<Vec<OpId>, (Disk, Record, Vec<Sent>)> = BTreeMap::new();
-        let mut open = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
-        while let Some((done, state, sent)) = open.pop() {
+        let mut worklist = Vec::from([(Vec::new(), self.clone(), Vec::new())]);
+        while let Some((completed, state, sent)) = worklist.pop() {
             for position in 0..state.pending.len() {
-                let (mut done, mut state, mut sent) = (done.clone(), state.clone(), sent.clone());
-                done.push(state.pending[position].0);
-                done.sort_unstable();
+                let (mut completed, mut state, mut sent) = (completed.clone(), state.clone(), sent.clone());
+                completed.push(state.pending[position].0);
+                completed.sort_unstable();
                 state.complete(position, &mut sent);
-                open.push((done, state, sent));
+                worklist.push((completed, state, sent));
             }
-            found.entry(done).or_insert((state.disk, state.record, sent));
+            found.entry(completed).or_insert((state.disk, state.record, sent));
         }
         found.into_values().map(|(disk, record, sent)| self.restarted(disk, record, sent, last, env)).collect()
     }

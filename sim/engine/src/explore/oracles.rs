@@ -21,14 +21,16 @@ pub fn broken(members: &[&ExploredMember], quorums: &[QuorumSystem]) -> Option<F
         if !quorums[view.epoch().0 as usize].has_phase2_quorum(*nodes) {
             continue;
         }
-        let (first, other) = *chosen.entry(*index).or_insert((*view, *digest));
-        if other != *digest {
-            let text = format!("at index {index}, view {first} has chosen {other}, and view {view} {digest}");
+        let (first_view, known_digest) = *chosen.entry(*index).or_insert((*view, *digest));
+        if known_digest != *digest {
+            let text =
+                format!("at index {index}, view {first_view} has chosen {known_digest}, and view {view} {digest}");
             return Some((Oracle::Agreement, text));
         }
     }
     let committed = members.iter().flat_map(|member| member.record.committed.iter().map(|batch| (member.id(), batch)));
-    let not_chosen = |index: &Index, digest: &Digest| chosen.get(index).is_none_or(|(_, other)| other != digest);
+    let not_chosen =
+        |index: &Index, digest: &Digest| chosen.get(index).is_none_or(|(_, known_digest)| known_digest != digest);
     let found = committed.into_iter().find(|(_, (index, digest))| not_chosen(index, digest));
     let finding = found.map(|(node, (index, digest))| {
         (Oracle::Commit, format!("{node} takes {digest} at index {index} for committed, which no quorum has accepted"))
@@ -41,10 +43,11 @@ fn different_states(members: &[&ExploredMember]) -> Option<Finding> {
     let mut states: BTreeMap<Index, (NodeId, u64)> = BTreeMap::new();
     for member in members {
         for (index, state) in &member.record.executed {
-            let (first, other) = *states.entry(*index).or_insert((member.id(), *state));
-            if other != *state {
+            let (first_node, first_state) = *states.entry(*index).or_insert((member.id(), *state));
+            if first_state != *state {
                 let node = member.id();
-                let text = format!("after index {index}, {node} has state {state:016x}, and {first} {other:016x}");
+                let text =
+                    format!("after index {index}, {node} has state {state:016x}, and {first_node} {first_state:016x}");
                 return Some((Oracle::Application, text));
             }
         }

@@ -1,4 +1,4 @@
-//! The service of explored members, and the writes of their clients.
+//! The service that explored members run, and the writes that their clients send.
 
 use crate::subject::AnyService;
 use bytes::Bytes;

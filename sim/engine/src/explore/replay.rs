@@ -1,4 +1,4 @@
-//! Runs a [`Trail`]: the same members and oracles as in the search, one step after the other.
+//! Runs a [`Trail`]: it takes one step at a time, with the same members and oracles as the search.
 
 use super::{
     member::{Environment, Event, ExploredMember, Finding},
@@ -58,28 +58,28 @@ impl Replay {
     /// subject.
     pub fn name(&self, message: &Message) -> Option<(Subject, u32)> {
         let subject = Subject::of(&message.message);
-        let mut alike = self.alike(message.from, message.to, subject);
-        let nth = alike.position(|position| self.sent[position].0 == *message)?;
+        let mut matching = self.matching_positions(message.from, message.to, subject);
+        let nth = matching.position(|position| self.sent[position].0 == *message)?;
         Some((subject, nth as u32 + 1))
     }
 
-    fn alike(&self, from: NodeId, to: NodeId, subject: Subject) -> impl Iterator<Item = usize> {
-        let fits = move |message: &Message| {
+    fn matching_positions(&self, from: NodeId, to: NodeId, subject: Subject) -> impl Iterator<Item = usize> {
+        let is_match = move |message: &Message| {
             (message.from, message.to) == (from, to) && Subject::of(&message.message) == subject
         };
-        (0..self.sent.len()).filter(move |position| fits(&self.sent[*position].0))
+        (0..self.sent.len()).filter(move |position| is_match(&self.sent[*position].0))
     }
 
     /// Takes one step. Returns the property that it breaks, if any. Fails if the step is not possible.
     pub fn take(&mut self, step: &Step) -> Result<Option<Finding>, String> {
         self.steps += 1;
         match step {
-            Step::Campaign(view) => self.event(view.node, &Event::Campaign { view: *view }, 0)?,
-            Step::Write(node) => self.event(*node, &Event::Request, 0)?,
-            Step::Sync(node) => self.event(*node, &Event::Sync, 0)?,
+            Step::Campaign(view) => self.apply_event(view.node, &Event::Campaign { view: *view }, 0)?,
+            Step::Write(node) => self.apply_event(*node, &Event::Request, 0)?,
+            Step::Sync(node) => self.apply_event(*node, &Event::Sync, 0)?,
             Step::Crash { node, variant } => self.crash(*node, *variant)?,
             Step::Deliver { from, to, subject, nth, late } => {
-                let position = self.alike(*from, *to, *subject).nth(*nth as usize - 1);
+                let position = self.matching_positions(*from, *to, *subject).nth(*nth as usize - 1);
                 let position = position.ok_or_else(|| format!("\"{step}\": no such message was sent"))?;
                 self.sent[position].1 += 1;
                 self.record_event(TraceEvent::Delivered { message_id: MessageId(position as u32) });
@@ -88,7 +88,7 @@ impl Replay {
                     false => Event::Receive { from: *from, message },
                     true => Event::ReceiveLate { from: *from, message },
                 };
-                self.event(*to, &event, 0)?;
+                self.apply_event(*to, &event, 0)?;
             }
         }
         let members: Vec<&ExploredMember> = self.members.iter().collect();
@@ -97,17 +97,17 @@ impl Replay {
 
     fn crash(&mut self, node: NodeId, variant: usize) -> Result<(), String> {
         let restarts = |member: &ExploredMember| member.incarnation().0 - 1;
-        let last = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
+        let is_last = self.members.iter().map(restarts).sum::<u64>() + 1 >= u64::from(self.crashes);
         self.record_event(TraceEvent::Crashed { node, power: true });
-        self.event(node, &Event::Crash { last }, variant)?;
+        self.apply_event(node, &Event::Crash { last: is_last }, variant)?;
         let incarnation = self.members[position(node)].incarnation();
         for other in (0..self.members.len()).map(|id| NodeId(id as u8)).filter(|other| *other != node) {
-            self.event(other, &Event::Restarted { peer: node, incarnation, last }, 0)?;
+            self.apply_event(other, &Event::Restarted { peer: node, incarnation, last: is_last }, 0)?;
         }
         Ok(())
     }
 
-    fn event(&mut self, node: NodeId, event: &Event, variant: usize) -> Result<(), String> {
+    fn apply_event(&mut self, node: NodeId, event: &Event, variant: usize) -> Result<(), String> {
         let member = self.members.get(position(node)).ok_or_else(|| format!("there is no {node}"))?;
         let mut results = member.successors(event, &self.env);
         if variant >= results.len() {
@@ -138,7 +138,7 @@ impl Replay {
 
     /// The trace so far, with the outcome of every message.
     fn finish(self) -> Vec<(Time, TraceEvent)> {
-        let effect = |event: &TraceEvent| match event {
+        let outcome = |event: &TraceEvent| match event {
             TraceEvent::Sent { message_id, .. } => match self.sent[message_id.0 as usize].1 {
                 0 => Some(TraceEvent::Lost { message_id: *message_id, why: Loss::Dropped }),
                 1 => None,
@@ -146,10 +146,10 @@ impl Replay {
             },
             _ => None,
         };
-        let lines = self.trace.iter().flat_map(|(time, event)| {
-            [Some((*time, event.clone())), effect(event).map(|effect| (*time, effect))].into_iter().flatten()
+        let events = self.trace.iter().flat_map(|(time, event)| {
+            [Some((*time, event.clone())), outcome(event).map(|outcome| (*time, outcome))].into_iter().flatten()
         });
-        lines.collect()
+        events.collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Breadth-first search over all states of a cluster.
 //!
-//! The states of one level are divided among threads. The threads only read the tables. Missing entries are computed
+//! The states at each depth are divided among threads. The threads only read the tables. Missing entries are computed
 //! between the parallel passes, and inserted in a fixed order. So the result does not depend on the number of threads,
 //! and a violation is reached by a shortest path.
 
@@ -63,7 +63,7 @@ struct Candidate {
 
 /// The cluster after a step.
 struct Successor<'a> {
-    /// The position of the step among those possible in a state.
+    /// The position of the step among those enabled in the parent state.
     step: u32,
     choice: Choice,
     members: [u32; MEMBERS_MAX],
@@ -117,7 +117,7 @@ impl fmt::Display for Report {
 /// The result of checking the assumptions of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Check {
-    /// The numbers of merged pairs compared, and of messages pruned.
+    /// How many merged pairs were compared, and how many messages were pruned.
     Passed { pairs: usize, forgotten: usize },
     /// A message of this kind was pruned too early. The search must be repeated without pruning this kind.
     Keep(MessageKind),
@@ -277,7 +277,7 @@ impl Search {
     /// Collects the successors of one state, unless some steps are not computed yet.
     fn add_successors(&self, state: &ClusterState, number: u32, position: u32, part: &mut WorkerResult) {
         let WorkerResult { candidates, messages, missing, pruned, deferred, found } = part;
-        let (before, mut finding) = ((candidates.len(), messages.len()), None);
+        let (old_lens, mut finding) = ((candidates.len(), messages.len()), None);
         let complete = self.steps(state, missing, pruned, &mut |next| {
             let pool = pool_hash(next.messages);
             let key = self.key(&next.members, pool);
@@ -295,8 +295,8 @@ impl Search {
         if complete {
             *found = found.take().or(finding);
         } else {
-            candidates.truncate(before.0);
-            messages.truncate(before.1);
+            candidates.truncate(old_lens.0);
+            messages.truncate(old_lens.1);
             deferred.push(position);
         }
     }
@@ -312,13 +312,13 @@ impl Search {
     ) -> bool {
         let (tables, pool) = (&self.tables, &self.tables.pools[state.pool as usize]);
         let (before, mut step, mut messages) = (missing.len(), 0, Vec::new());
-        let count = usize::from(self.setup.cluster.nodes);
-        let mut act = |choices: &[(usize, EventCode)]| {
+        let member_count = usize::from(self.setup.cluster.nodes);
+        let mut try_step = |choices: &[(usize, EventCode)]| {
             let unknown = choices.iter().map(|(member, code)| key(state.members[*member], *code));
             let unknown = unknown.filter(|key| tables.step_of(*key).is_none());
-            let known_before = missing.len();
+            let missing_before = missing.len();
             missing.extend(unknown);
-            if missing.len() > known_before {
+            if missing.len() > missing_before {
                 return;
             }
             let outcomes = |position: usize| {
@@ -347,8 +347,9 @@ impl Search {
                 messages.retain(|message| {
                     position += 1;
                     let receiver = tables.receiver(*message);
-                    let is_settled = position <= pool.messages.len() && members[receiver] == state.members[receiver];
-                    is_settled || !self.can_prune(members[receiver], *message, missing, pruned)
+                    let already_checked =
+                        position <= pool.messages.len() && members[receiver] == state.members[receiver];
+                    already_checked || !self.can_prune(members[receiver], *message, missing, pruned)
                 });
                 messages.sort_unstable();
                 let choice = Choice { member: choices[0].0, code: choices[0].1, variant };
@@ -357,13 +358,13 @@ impl Search {
         };
         for (member, summary) in self.summaries(&state.members).enumerate() {
             let view = summary.next_view.map(EventCode::campaign);
-            let own =
+            let local_events =
                 [view, summary.accepts_write.then_some(EventCode::REQUEST), summary.writes.then_some(EventCode::SYNC)];
-            own.into_iter().flatten().for_each(|code| act(&[(member, code)]));
+            local_events.into_iter().flatten().for_each(|code| try_step(&[(member, code)]));
         }
         for message in &pool.messages {
             let receiver = tables.receiver(*message);
-            act(&[(receiver, tables.receive(state.members[receiver], *message))]);
+            try_step(&[(receiver, tables.receive(state.members[receiver], *message))]);
         }
         let restarts: u8 = self.summaries(&state.members).map(|summary| summary.restarts).sum();
         if restarts < self.setup.crashes {
@@ -371,8 +372,8 @@ impl Search {
             for (member, summary) in self.summaries(&state.members).enumerate() {
                 // The other members learn of the new incarnation at once.
                 let restarted = EventCode::restarted(member, summary.restarts + 1, last);
-                let others = (0..count).filter(|other| *other != member).map(|other| (other, restarted));
-                act(&[(member, EventCode::crash(last))].into_iter().chain(others).collect::<Vec<_>>());
+                let others = (0..member_count).filter(|other| *other != member).map(|other| (other, restarted));
+                try_step(&[(member, EventCode::crash(last))].into_iter().chain(others).collect::<Vec<_>>());
             }
         }
         missing.len() == before
@@ -436,11 +437,16 @@ impl Search {
     }
 }
 
-/// Divides `items` among threads, in chunks of at least `least` items. Returns the results in order.
-fn in_parallel<T: Sync, R: Send>(jobs: usize, items: &[T], least: usize, act: impl Fn(&[T]) -> R + Sync) -> Vec<R> {
-    let size = items.len().div_ceil(jobs * 8).max(least);
+/// Divides `items` among threads, in chunks of at least `min_chunk` items. Returns the results in order.
+fn in_parallel<T: Sync, R: Send>(
+    jobs: usize,
+    items: &[T],
+    min_chunk: usize,
+    work: impl Fn(&[T]) -> R + Sync,
+) -> Vec<R> {
+    let size = items.len().div_ceil(jobs * 8).max(min_chunk);
     if jobs == 1 || items.len() <= size {
-        return Vec::from([act(items)]);
+        return Vec::from([work(items)]);
     }
     let chunks: Vec<&[T]> = items.chunks(size).collect();
     let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
@@ -450,7 +456,7 @@ fn in_parallel<T: Sync, R: Send>(jobs: usize, items: &[T], least: usize, act: im
                 loop {
                     let position = next.fetch_add(1, Ordering::Relaxed);
                     let Some(chunk) = chunks.get(position) else { break };
-                    let result = act(chunk);
+                    let result = work(chunk);
                     results.lock().expect("no thread panics here").push((position, result));
                 }
             });

@@ -73,18 +73,18 @@ impl Setup {
         }
         let mut orders: Vec<Vec<u8>> = Vec::from([Vec::new()]);
         for _ in 0..views {
-            let longer = |order: Vec<u8>| {
-                let fresh = order.iter().max().map_or(0, |last| last + 1).min(cluster.nodes - 1);
-                (0..=fresh).map(move |node| order.iter().copied().chain([node]).collect())
+            let extensions = |order: Vec<u8>| {
+                let highest_node = order.iter().max().map_or(0, |last| last + 1).min(cluster.nodes - 1);
+                (0..=highest_node).map(move |node| order.iter().copied().chain([node]).collect())
             };
-            orders = orders.into_iter().flat_map(longer).collect();
+            orders = orders.into_iter().flat_map(extensions).collect();
         }
-        let rounds = |order: Vec<u8>| {
+        let to_views = |order: Vec<u8>| {
             order.into_iter().zip(1..).map(|(node, round)| View { round, node: NodeId(node) }).collect()
         };
         let one_round = || Vec::from([0, 1].map(|node| View { round: 1, node: NodeId(node) }));
         let tie = (views == 2 && cluster.nodes > 1).then(one_round);
-        orders.into_iter().map(rounds).chain(tie).map(setup).collect()
+        orders.into_iter().map(to_views).chain(tie).map(setup).collect()
     }
 
     /// Bootstraps the cluster. Fails if the settings are invalid.
@@ -96,20 +96,24 @@ impl Setup {
         let config = |node| NodeConfig { node, configuration: configuration.clone(), options: options.clone() };
         let configs: Vec<NodeConfig> = self.cluster.members().into_iter().map(config).collect();
         let (initial_members, spares) = configs.split_at(configuration.members().len());
-        let mut start = Handshake::default();
+        let mut handshake = Handshake::default();
         for config in initial_members {
-            start.open(config, &self.program, journal::format(config.node, disk_of(config.node), &configuration))?;
+            handshake.open(
+                config,
+                &self.program,
+                journal::format(config.node, disk_of(config.node), &configuration),
+            )?;
         }
-        start.settle();
+        handshake.settle();
         let mut quorums = Vec::from([configuration.quorums().clone()]);
         let mut replacement = None;
         if let Some(spare) = spares.first() {
-            start.join(spare, &self.program)?;
-            let asked = replacement.insert(Replacement::by(spare.node, &configuration));
-            let changed = configuration.changed_by(&asked.change).map_err(|error| error.to_string())?;
+            handshake.join(spare, &self.program)?;
+            let requested = replacement.insert(Replacement::by(spare.node, &configuration));
+            let changed = configuration.changed_by(&requested.change).map_err(|error| error.to_string())?;
             quorums.push(changed.quorums().clone());
         }
-        let Handshake { mut members, hellos, .. } = start;
+        let Handshake { mut members, hellos, .. } = handshake;
         if self.crashes == 0 {
             members.iter_mut().for_each(ExploredMember::set_crash_free);
         }
@@ -141,16 +145,17 @@ fn orders_with_change(cluster: &Cluster, views: u8) -> Vec<Vec<View>> {
     let (before, leaving) = (cluster.initial_members(), cluster.initial_members().pop());
     let after: Vec<NodeId> = cluster.members().into_iter().filter(|node| Some(*node) != leaving).collect();
     // The first round of the new epoch belongs to the leader that ends the old epoch.
-    let renewal = View::first_of(Epoch(1)).round + 1;
+    let first_new_round = View::first_of(Epoch(1)).round + 1;
     let mut orders: Vec<Vec<View>> = Vec::from([Vec::new()]);
     for _ in 0..views {
-        let longer = |order: Vec<View>| {
+        let extensions = |order: Vec<View>| {
             let last = order.last().map_or(0, |view| view.round);
-            let old = before.iter().filter(|_| last < renewal).map(|node| View { round: last + 1, node: *node });
-            let new = after.iter().map(|node| View { round: last.max(renewal) + 1, node: *node });
+            let old =
+                before.iter().filter(|_| last < first_new_round).map(|node| View { round: last + 1, node: *node });
+            let new = after.iter().map(|node| View { round: last.max(first_new_round) + 1, node: *node });
             old.chain(new).map(|view| [&order[..], &[view]].concat()).collect::<Vec<_>>()
         };
-        orders = orders.into_iter().flat_map(longer).collect();
+        orders = orders.into_iter().flat_map(extensions).collect();
     }
     orders.retain(|order| order.iter().any(|view| view.epoch() == Epoch::ZERO && view.node == NodeId(0)));
     orders
@@ -164,14 +169,14 @@ impl Replacement {
         draft.members.push(new);
         let disks = draft.members.iter().copied().map(disk_of).collect();
         let addresses = vec![Addresses::default(); draft.members.len()];
-        let standing = PeerStatus {
+        let status = PeerStatus {
             disk: disk_of(new),
             epoch: Epoch::ZERO,
             commit_index: Index::ZERO,
             wants_vote: true,
             addresses: Addresses::default(),
         };
-        Self { change: Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) }, report: (new, standing) }
+        Self { change: Change { disks, addresses, ..Change::of_settings(Epoch(1), draft) }, report: (new, status) }
     }
 }
 

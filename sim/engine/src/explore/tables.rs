@@ -19,8 +19,8 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Fetch requests with this sequence number or a higher one are dropped. Each request has a new number, so the state
-/// space would be infinite otherwise. Fetches of later epochs have far higher numbers.
+/// Fetch requests with this sequence number or a higher one are dropped. Otherwise the state space would be infinite,
+/// because each request has a new number. Fetches of later epochs have far higher numbers.
 pub const FETCHES_MAX: u64 = 4;
 
 /// A map from hashes or packed keys to values. Nothing depends on its iteration order.
@@ -44,7 +44,7 @@ impl Hasher for WordHasher {
     }
 }
 
-/// The part of a member that decides which events are possible.
+/// The part of a member's state that determines which events are possible.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberSummary {
     pub restarts: u8,
@@ -211,14 +211,14 @@ impl Tables {
         results.into_iter().map(computed).collect()
     }
 
-    /// Stores the results of a step. Calls `merged` for each resulting member that equals a known one, with the known
-    /// member's id.
+    /// Stores the results of a step. If a resulting member equals a known one, calls `on_merge` with the known member's
+    /// id and the resulting member.
     pub fn enter(
         &mut self,
         key: Key,
         results: Vec<Computed>,
         setup: &Setup,
-        merged: &mut dyn FnMut(u32, ExploredMember),
+        on_merge: &mut dyn FnMut(u32, ExploredMember),
     ) {
         let before = self.members[(key >> 32) as usize].record.clone();
         let first = self.outcomes.len() as u32;
@@ -232,7 +232,7 @@ impl Tables {
             sent.dedup();
             let next = match self.member_ids.get(&canonical_form) {
                 Some(known) => {
-                    merged(*known, member);
+                    on_merge(*known, member);
                     *known
                 }
                 None => self.member(canonical_form, member, setup),
@@ -248,12 +248,12 @@ impl Tables {
         let promised = member.promised();
         let is_next = |view: &View| view.node == member.id() && view.epoch() == promised.epoch() && *view > promised;
         // The leader at the end of an epoch automatically campaigns for the first round of the next epoch.
-        let is_renewal = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_within() == 1;
+        let is_automatic = member.candidate_view.epoch() > Epoch::ZERO && member.candidate_view.round_within() == 1;
         self.summaries.push(MemberSummary {
             restarts: (member.incarnation().0 - 1) as u8,
             next_view: self.views.iter().position(is_next).map(|position| position as u8),
             out_of_bounds: member.candidate_view > View::ZERO
-                && !is_renewal
+                && !is_automatic
                 && !self.views.contains(&member.candidate_view),
             writes: member.is_writing(),
             accepts_write: member.open && !member.has_queue() && member.last().0 < u64::from(setup.indexes),
@@ -305,9 +305,9 @@ impl Tables {
         self.steps.len()
     }
 
-    /// The step in which a member receives a message. A leader that still hears its followers would not answer a higher
-    /// `Prepare`; it would campaign for a new view instead. So such a `Prepare` is delivered late, after the leader has
-    /// lost contact with its followers.
+    /// The step in which a member receives a message. A leader that still hears from its followers would not answer a
+    /// higher `Prepare`; it would campaign for a new view instead. So such a `Prepare` is delivered late, after the
+    /// leader has lost contact with its followers.
     pub fn receive(&self, member: u32, message: u32) -> EventCode {
         let (summary, header) = (&self.summaries[member as usize], &self.headers[message as usize]);
         let is_higher = header.view.is_some_and(|view| view > summary.promised);
@@ -320,9 +320,9 @@ impl Tables {
 
     /// Whether a message is permanently obsolete at a member that has promised `view`.
     pub fn is_obsolete(&self, message: u32, view: View) -> bool {
-        let MessageHeader { kind, view: about, .. } = self.headers[message as usize];
-        let of_view = matches!(kind, MessageKind::Promise | MessageKind::Accepted);
-        about.is_some_and(|about| about < view || about == view && of_view)
+        let MessageHeader { kind, view: message_view, .. } = self.headers[message as usize];
+        let is_reply = matches!(kind, MessageKind::Promise | MessageKind::Accepted);
+        message_view.is_some_and(|message_view| message_view < view || message_view == view && is_reply)
     }
 
     /// The receiver of a message, as an index in lists of members.

@@ -1,4 +1,4 @@
-//! Tests of the search: small searches from end to end, the oracles, and the text of steps.
+//! Tests of the search: small searches from end to end, the oracles, and the text format of trails.
 
 use super::{
     Explored, Limits, Program, Setup, Trail, Verdict,
@@ -17,7 +17,7 @@ fn setup(views: u64, crashes: u8) -> Setup {
     Setup { cluster: Cluster::default(), views, indexes: 1, crashes, program: Program::default() }
 }
 
-fn searched(setup: &Setup, jobs: usize) -> Report {
+fn run_search(setup: &Setup, jobs: usize) -> Report {
     let Explored { report, verdict } = explore(setup, Limits { states: u64::MAX, time: None, jobs }).unwrap();
     assert!(matches!(verdict, Verdict::Holds { pairs: 1.., forgotten: 1.., .. }));
     report
@@ -26,10 +26,10 @@ fn searched(setup: &Setup, jobs: usize) -> Report {
 #[test]
 fn search_result_is_independent_of_thread_count() {
     let setup = setup(1, 1);
-    let report = searched(&setup, 1);
+    let report = run_search(&setup, 1);
     assert_eq!((report.left, &report.found), (0, &None));
     assert!(report.states > 100, "{report}");
-    assert_eq!(report, searched(&setup, 3));
+    assert_eq!(report, run_search(&setup, 3));
 }
 
 #[test]
@@ -38,8 +38,8 @@ fn membership_change_search_reaches_new_voters() {
     let mut search = Search::new(&Setup { cluster, indexes: 2, ..setup(1, 0) }, 1).unwrap();
     assert_eq!(search.run(&|report| report.states > 50_000).found, None);
     let records = |id| search.tables.members.iter().filter(move |it| it.id() == NodeId(id)).map(|it| &it.record);
-    let accepts = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
-    assert_eq!([0, 1, 2, 3].map(accepts), [true, true, false, true]);
+    let accepts_index_2 = |id| records(id).any(|record| record.accepted.iter().any(|(index, ..)| *index == Index(2)));
+    assert_eq!([0, 1, 2, 3].map(accepts_index_2), [true, true, false, true]);
     assert!(records(0).any(|record| record.executed.contains_key(&Index(2))));
 }
 
@@ -74,8 +74,8 @@ fn trail_round_trips_and_replays() {
     assert_eq!(replayed.finding, None);
     let commits = replayed.trace.iter().filter(|(_, event)| event.to_string().contains("commit")).count();
     assert!(commits > 0, "{:#?}", replayed.trace);
-    let early: Trail = text.replace("sync n2\n", "").parse().unwrap();
-    assert!(early.replay(&Program::default()).unwrap_err().contains("no such message was sent"));
+    let without_sync: Trail = text.replace("sync n2\n", "").parse().unwrap();
+    assert!(without_sync.replay(&Program::default()).unwrap_err().contains("no such message was sent"));
     assert!("ios-exploration 1\nstand 1.m0\n".parse::<Trail>().unwrap_err().starts_with("line 2: "));
 }
 

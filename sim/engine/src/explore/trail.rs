@@ -19,11 +19,11 @@ use crate::scenario::{Delivery, Endpoint, Override, Scenario, event::Subject, pa
 use iosdb_core::{Index, NodeId, View};
 use std::{fmt, str::FromStr};
 
-const HEAD: &str = "ios-exploration 1";
+const HEADER: &str = "ios-exploration 1";
 
 /// Whether a text is a trail rather than a scenario.
 pub fn is_trail(text: &str) -> bool {
-    text.lines().next().is_some_and(|line| line.trim_end() == HEAD)
+    text.lines().next().is_some_and(|line| line.trim_end() == HEADER)
 }
 
 /// One step of the cluster.
@@ -54,7 +54,7 @@ pub struct Trail {
 
 impl fmt::Display for Trail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{HEAD}")?;
+        writeln!(f, "{HEADER}")?;
         let scenario = Scenario {
             cluster: self.scenario.cluster.clone(),
             expect: self.scenario.expect.clone(),
@@ -80,7 +80,7 @@ impl fmt::Display for Step {
             Step::Sync(node) => write!(f, "sync {node}"),
             Step::Crash { node, variant } => write!(f, "crash {node} variant={variant}"),
             Step::Deliver { from, to, subject, nth, late } => {
-                let which = Override::Message {
+                let selector = Override::Message {
                     from: Some(Endpoint::Node(*from)),
                     to: Some(Endpoint::Node(*to)),
                     kind: Some(subject.kind),
@@ -90,7 +90,7 @@ impl fmt::Display for Step {
                     effect: Delivery::Drop,
                 };
                 let late = if *late { " late" } else { "" };
-                write!(f, "{}{late}", which.to_string().replacen("set drop", "deliver", 1))
+                write!(f, "{}{late}", selector.to_string().replacen("set drop", "deliver", 1))
             }
         }
     }
@@ -113,7 +113,7 @@ impl FromStr for Trail {
                     Ok(())
                 }
                 "crashes" => rest.parse().map(|crashes| trail.crashes = crashes).map_err(|_| "how many?".to_string()),
-                _ => step(name, rest).map(|step| trail.steps.push(step)),
+                _ => parse_step(name, rest).map(|step| trail.steps.push(step)),
             };
             parsed.map_err(|error| format!("line {}: {error}", number + 1))?;
         }
@@ -127,7 +127,7 @@ pub fn parsed(lines: &str) -> Result<Scenario, String> {
     format!("ios-scenario 1\n{lines}\n").parse().map_err(|error: crate::scenario::ParseError| error.message)
 }
 
-fn step(name: &str, rest: &str) -> Result<Step, String> {
+fn parse_step(name: &str, rest: &str) -> Result<Step, String> {
     let node = |text: &str| {
         let id = text.strip_prefix('n').and_then(|id| id.parse().ok());
         id.map(NodeId).ok_or_else(|| format!("\"{text}\" is not a member, such as n0"))
@@ -145,8 +145,8 @@ fn step(name: &str, rest: &str) -> Result<Step, String> {
             Ok(Step::Crash { node: node(member)?, variant })
         }
         "deliver" => {
-            let (which, late) = rest.strip_suffix(" late").map_or((rest, false), |which| (which, true));
-            match parsed(&format!("set drop {which}"))?.overrides.pop() {
+            let (selector, late) = rest.strip_suffix(" late").map_or((rest, false), |selector| (selector, true));
+            match parsed(&format!("set drop {selector}"))?.overrides.pop() {
                 Some(Override::Message {
                     from: Some(Endpoint::Node(from)),
                     to: Some(Endpoint::Node(to)),

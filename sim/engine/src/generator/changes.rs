@@ -15,7 +15,7 @@ use iosdb_core::{
 };
 
 pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
-    let is_scripted = !calm && draw.one_in(4) && late_epoch_end(draw, scenario);
+    let has_late_epoch_end = !calm && draw.one_in(4) && late_epoch_end(draw, scenario);
     let may_stop_members = !has_long_timeouts(scenario);
     if !calm && draw.one_in(3) && may_stop_members {
         crash_on_new_epoch(draw, scenario);
@@ -29,7 +29,7 @@ pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
         scenario.plan.push(Line { condition, action });
         time = (time + draw.log_time(Span::millis(1).0, timeout * 4)).min(run * 9 / 10);
     }
-    if !is_scripted {
+    if !has_late_epoch_end {
         retried_change(draw, scenario);
     }
     if !calm && draw.coin() && may_stop_members {
@@ -71,12 +71,12 @@ fn resize_cluster(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
     let mut time = draw.time(run / 20, run / 3);
     for _ in 0..draw.range(1, 3) {
-        let one = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
+        let picked = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
         let nodes = match draw.range(0, 3) {
             0 => all,
             1 if !spares.is_empty() => spares,
-            2 => all.without(one),
-            _ => all.iter().filter(|_| draw.coin()).collect::<NodeSet>().with(one),
+            2 => all.without(picked),
+            _ => all.iter().filter(|_| draw.coin()).collect::<NodeSet>().with(picked),
         };
         let flap = Some(Flap { times: draw.range(10, 40) as u32, gap: Span(draw.log_time(timeout / 16, timeout / 2)) });
         let action = Members { nodes, lasting: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
@@ -90,9 +90,9 @@ fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let core = scenario.core();
     // An old copy of a disk cannot be restored onto its replacement.
     let is_copied =
-        |line: &Line, node| matches!(&line.action, Action::CopyDisk(copy) if named(copy.node) == Some(node));
-    let stays = |node: &NodeId| core.contains(node) || scenario.plan.iter().any(|line| is_copied(line, *node));
-    let outsiders: Vec<NodeId> = scenario.cluster.members().into_iter().filter(|node| !stays(node)).collect();
+        |line: &Line, node| matches!(&line.action, Action::CopyDisk(copy) if explicit_node(copy.node) == Some(node));
+    let is_exempt = |node: &NodeId| core.contains(node) || scenario.plan.iter().any(|line| is_copied(line, *node));
+    let outsiders: Vec<NodeId> = scenario.cluster.members().into_iter().filter(|node| !is_exempt(node)).collect();
     if outsiders.is_empty() {
         return;
     }
@@ -107,12 +107,12 @@ fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Replies to the lost disk of `node` arrive a second time, while the requests of the new disk are dropped.
-fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, lost: u64) {
+fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, lost_at: u64) {
     let Scenario { cluster, workload, overrides, plan, .. } = scenario;
     let timeout = cluster.options.election_timeout;
     cluster.options.participant = Participant::Forward;
     workload.reads = Percent(50);
-    let effect = Delivery::Duplicate(Span(lost + draw.log_time(timeout.0, timeout.0 * 8)));
+    let effect = Delivery::Duplicate(Span(lost_at + draw.log_time(timeout.0, timeout.0 * 8)));
     let (to, kind) = (Some(Endpoint::Node(node)), Some(MessageKind::ReadIndex));
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
@@ -143,7 +143,7 @@ fn crash_on_new_epoch(draw: &mut Draw, scenario: &mut Scenario) {
 /// participant confirms reads alone. One member stores the last entry of the epoch, and learns late that the entry is
 /// committed. Meanwhile the others go on writing without that member. Sometimes they compact their logs, and the member
 /// learns the end of the epoch from a snapshot. Returns whether the cluster's settings allow this scenario. If they do,
-/// the caller should let the change planned here be the one that starts epoch 1.
+/// the caller should leave it to the change planned here to start epoch 1.
 fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     if scenario.cluster.nodes < 3
         || !is_viable(scenario, &QuorumSpec::AllIn)
@@ -170,12 +170,12 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     for leader in members.into_iter().filter(|node| *node != lagging) {
         let condition = when(NodeSelector::Node(leader), EventKind::OpensWindow, 1, after);
         plan.push(Line { condition, action: Change { node: Target::It, settings: settings.clone() }.into() });
-        let next = Some(View { round: View::first_of(Epoch(1)).round + 1, node: leader });
+        let next_view = Some(View { round: View::first_of(Epoch(1)).round + 1, node: leader });
         let late_kinds = [
             (MessageKind::Heartbeat, None),
             (MessageKind::HighWater, None),
-            (MessageKind::Prepare, next),
-            (MessageKind::Accept, next),
+            (MessageKind::Prepare, next_view),
+            (MessageKind::Accept, next_view),
         ];
         let (from, to) = (Some(Endpoint::Node(leader)), Some(Endpoint::Node(lagging)));
         let late =
@@ -219,10 +219,10 @@ fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
 
 /// Draws a setting other than the quorum system, the window and the lease.
 fn other_setting(draw: &mut Draw, Scenario { cluster, workload, .. }: &Scenario) -> Option<Setting> {
-    let may_forget = !workload.needs_whole_history();
+    let may_trim_history = !workload.needs_whole_history();
     match draw.range(0, 3) {
         0 => Some(Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))),
-        1 => may_forget.then(|| Setting::HistoryBytes(draw.log(1, cluster.history_bytes.min(20_000)))),
+        1 => may_trim_history.then(|| Setting::HistoryBytes(draw.log(1, cluster.history_bytes.min(20_000)))),
         2 => (cluster.window <= 32).then_some(Setting::IndexExclusivity(!cluster.index_exclusivity)),
         _ => Some(Setting::ImplicitCommit(!cluster.implicit_commit)),
     }
@@ -238,8 +238,8 @@ fn quorum(draw: &mut Draw, nodes: u8) -> QuorumSpec {
     }
 }
 
-/// Whether, with this quorum system, the stable members can make progress and the cluster survives the planned faults
-/// in which a disk loses synced data.
+/// Whether this quorum system lets the stable members make progress, and lets the cluster survive the planned losses of
+/// synced data.
 fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let members = scenario.cluster.members();
     let draft = ConfigurationDraft { members, quorum: quorum.clone(), ..ConfigurationDraft::default() };
@@ -247,8 +247,8 @@ fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
     let core: NodeSet = scenario.core().into_iter().collect();
     let quorums = configuration.quorums();
     let loses_data = |line: &Line| match &line.action {
-        Action::Lie(lie) => named(lie.node),
-        Action::CopyDisk(copy) => named(copy.node),
+        Action::Lie(lie) => explicit_node(lie.node),
+        Action::CopyDisk(copy) => explicit_node(copy.node),
         _ => None,
     };
     let lossy_disks: NodeSet = scenario.plan.iter().filter_map(loses_data).collect();
@@ -257,6 +257,6 @@ fn is_viable(scenario: &Scenario, quorum: &QuorumSpec) -> bool {
         && has_honest_intersection(&configuration, lossy_disks)
 }
 
-fn named(target: Target) -> Option<NodeId> {
+fn explicit_node(target: Target) -> Option<NodeId> {
     if let Target::Node(node) = target { Some(node) } else { None }
 }

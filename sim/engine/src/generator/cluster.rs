@@ -83,10 +83,10 @@ fn weighted(draw: &mut Draw, nodes: u64) -> QuorumSpec {
     // At least one member needs a vote.
     weights[0] = weights[0].max(1);
     let total = weights.iter().copied().map(u64::from).sum();
-    let replication = draw.range(1, total);
-    let least = total + 1 - replication;
-    let recovery = if draw.coin() { least } else { draw.range(least, total) };
-    QuorumSpec::Weighted { weights, phase2: replication as u32, phase1: recovery as u32 }
+    let phase2 = draw.range(1, total);
+    let phase1_min = total + 1 - phase2;
+    let phase1 = if draw.coin() { phase1_min } else { draw.range(phase1_min, total) };
+    QuorumSpec::Weighted { weights, phase2: phase2 as u32, phase1: phase1 as u32 }
 }
 
 fn grid(draw: &mut Draw, nodes: u8) -> QuorumSpec {
@@ -98,23 +98,23 @@ fn grid(draw: &mut Draw, nodes: u8) -> QuorumSpec {
 /// Draws a few random quorums for one phase. Each quorum of the other phase takes one member from each of those
 /// quorums, so that every Q1 intersects every Q2.
 fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
-    let sets = |draw: &mut Draw| {
-        let one = |draw: &mut Draw| {
-            let least = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
-            (0..nodes).map(NodeId).filter(|node| *node == least || draw.coin()).collect::<NodeSet>()
+    let draw_sets = |draw: &mut Draw| {
+        let draw_set = |draw: &mut Draw| {
+            let required = NodeId(draw.range(0, u64::from(nodes) - 1) as u8);
+            (0..nodes).map(NodeId).filter(|node| *node == required || draw.coin()).collect::<NodeSet>()
         };
-        (0..draw.range(1, 4)).map(|_| one(draw)).collect::<Vec<_>>()
+        (0..draw.range(1, 4)).map(|_| draw_set(draw)).collect::<Vec<_>>()
     };
-    let one = sets(draw);
-    let across = |draw: &mut Draw| {
-        let meet = |set: &NodeSet| *draw.pick(&set.iter().collect::<Vec<_>>());
-        one.iter().map(meet).collect::<NodeSet>()
+    let quorums = draw_sets(draw);
+    let draw_intersecting = |draw: &mut Draw| {
+        let pick_member = |set: &NodeSet| *draw.pick(&set.iter().collect::<Vec<_>>());
+        quorums.iter().map(pick_member).collect::<NodeSet>()
     };
-    let other = (0..draw.range(1, 4)).map(|_| across(draw)).collect();
+    let intersecting = (0..draw.range(1, 4)).map(|_| draw_intersecting(draw)).collect();
     if draw.coin() {
-        QuorumSpec::Explicit { phase2: one, phase1: other }
+        QuorumSpec::Explicit { phase2: quorums, phase1: intersecting }
     } else {
-        QuorumSpec::Explicit { phase2: other, phase1: one }
+        QuorumSpec::Explicit { phase2: intersecting, phase1: quorums }
     }
 }
 

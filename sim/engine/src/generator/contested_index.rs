@@ -30,9 +30,10 @@ pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
     let mut world = World::default();
     let mut last: Option<Moment> = None;
     for _ in 0..LEADERS {
-        let mut start = scenario.clone();
-        start.run = last.map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
-        let moments = world.moments(&start);
+        let mut dry_run = scenario.clone();
+        dry_run.run =
+            last.map_or(Span(scenario.run.0 / 3), |moment| Span(moment.time.0) + timeout.times(TAIL_TIMEOUTS));
+        let moments = world.moments(&dry_run);
         let proposals = moments.iter().filter(|moment| moment.event.kind == EventKind::Proposes);
         let next = match last {
             None => Some(proposals.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(|all| **draw.pick(&all)),
@@ -51,7 +52,7 @@ pub(super) fn contested_index(draw: &mut Draw, scenario: &mut Scenario) {
 fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
     let timeout = scenario.cluster.options.election_timeout.0;
     let (view, index) = (moment.event.view, moment.event.index);
-    let mut late = |kind: MessageKind, view: Option<View>| {
+    let mut delay_messages = |kind: MessageKind, view: Option<View>| {
         let effect = Delivery::Delay(Span(draw.log_time(timeout / 2, timeout * TAIL_TIMEOUTS)));
         scenario.overrides.push(Override::Message {
             from: None,
@@ -63,8 +64,8 @@ fn interrupt(draw: &mut Draw, scenario: &mut Scenario, moment: &Moment) {
             effect,
         });
     };
-    late(MessageKind::Accept, view);
-    late(MessageKind::Accepted, view);
+    delay_messages(MessageKind::Accept, view);
+    delay_messages(MessageKind::Accepted, view);
     let trigger = Trigger {
         who: NodeSelector::Node(moment.event.node),
         event: EventKind::Proposes,

@@ -18,7 +18,7 @@ pub(crate) fn two_digits(number: u64) -> u64 {
 pub(crate) enum Substream {
     /// Whether a non-stable member loses its disk.
     Outsider = 1,
-    /// Whether the plan is developed by a guided campaign, and how.
+    /// Whether a coverage-guided search produces the plan, and how.
     Guidance,
     /// Whether a disk lies about syncs, and when the power loss follows.
     Lie,
@@ -66,9 +66,9 @@ impl Draw {
     }
 
     /// A separate sequence of the same seed. Draws from it do not change any draw of the main sequence.
-    pub(crate) fn substream(seed: u64, what: Substream) -> Self {
+    pub(crate) fn substream(seed: u64, stream: Substream) -> Self {
         let mut draw = Self::new(seed);
-        draw.rng.set_stream(what as u64);
+        draw.rng.set_stream(stream as u64);
         draw
     }
 

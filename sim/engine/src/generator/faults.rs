@@ -1,4 +1,4 @@
-//! Generates the faults of a seed: the lines of its plan, leases with attacks on them, and the stable members for the
+//! Generates the faults of a seed: the lines of its plan, leases and attacks on them, and the stable members for the
 //! liveness phase.
 
 use super::{
@@ -23,25 +23,25 @@ use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
 /// Enables a leader lease whose clock error bound is just large enough for the scenario's clocks. Their drift is often
 /// far worse than that of real hardware.
 pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
-    let worst = if draw.coin() { draw.log(1_000, 100_000) as i32 } else { 100_000 };
+    let worst_ppm = if draw.coin() { draw.log(1_000, 100_000) as i32 } else { 100_000 };
     if draw.coin() {
         let nodes = (0..scenario.cluster.nodes).map(NodeId);
-        scenario.clocks = nodes.map(|node| (node, *draw.pick(&[-worst, worst, worst / 2]))).collect();
+        scenario.clocks = nodes.map(|node| (node, *draw.pick(&[-worst_ppm, worst_ppm, worst_ppm / 2]))).collect();
     }
     let Options { heartbeat, election_timeout, .. } = scenario.cluster.options;
     let mut duration = draw.log_time(heartbeat.0 * 2, election_timeout.0 * 2);
     if draw.coin() && scenario.cluster.nodes > 1 {
-        lease_attack(draw, scenario, worst);
+        lease_attack(draw, scenario, worst_ppm);
         // A lease matters most if it ends just at the election timeout of the other members.
         if draw.coin() {
             duration = two_digits(draw.range(election_timeout.0 * 9 / 10, election_timeout.0 * 11 / 10));
         }
     }
-    let later = scenario.plan.iter().filter_map(|line| match &line.action {
+    let planned_skews = scenario.plan.iter().filter_map(|line| match &line.action {
         Action::Skew(skew) => Some(skew.ppm.0),
         _ => None,
     });
-    let errors = scenario.clocks.iter().map(|(_, ppm)| *ppm).chain(later).map(i32::unsigned_abs);
+    let errors = scenario.clocks.iter().map(|(_, ppm)| *ppm).chain(planned_skews).map(i32::unsigned_abs);
     let clock_error_ppm = errors.max().unwrap_or(0);
     let duration = Span(duration.max(heartbeat.0 * 2));
     scenario.cluster.lease = Some(Lease { duration, clock_error_ppm });
@@ -51,11 +51,11 @@ pub(super) fn lease(draw: &mut Draw, scenario: &mut Scenario) {
 /// continue on both sides: one reads from the old leader, and others write through the next leader. Some of the peers
 /// restart at that moment and forget the leases they granted. Meanwhile a member that lost contact with the leader
 /// earlier is waiting for their votes.
-fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst: i32) {
+fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
     let Scenario { cluster, workload, run, plan, clocks, .. } = scenario;
     let timeout = cluster.options.election_timeout.0;
     let nodes = cluster.members();
-    *clocks = nodes.iter().map(|node| (*node, worst)).collect();
+    *clocks = nodes.iter().map(|node| (*node, worst_ppm)).collect();
     let splits_clients = cluster.clients > 1 || draw.coin();
     for leader in &nodes {
         let mut act = |delay: u64, action: Action| {
@@ -64,7 +64,7 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst: i32) {
             let trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before: false, delay };
             plan.push(Line { condition: Condition::Event(trigger), action });
         };
-        act(0, Skew { node: Target::It, ppm: Ppm(-worst) }.into());
+        act(0, Skew { node: Target::It, ppm: Ppm(-worst_ppm) }.into());
         let mut others: Vec<NodeId> = nodes.iter().copied().filter(|node| node != leader).collect();
         let mut sides = [vec![Endpoint::Node(*leader)], others.iter().copied().map(Endpoint::Node).collect::<Vec<_>>()];
         if splits_clients {
@@ -102,10 +102,10 @@ pub(super) fn liveness(draw: &mut Draw, cluster: &Cluster) -> Liveness {
     let configuration = cluster.configuration().expect("the generator makes legal clusters");
     let quorums = configuration.quorums();
     for _ in 0..cluster.nodes {
-        let out = draw.range(0, core.len() as u64 - 1) as usize;
-        let rest: NodeSet = core.iter().enumerate().filter(|(at, _)| *at != out).map(|(_, node)| *node).collect();
+        let candidate = draw.range(0, core.len() as u64 - 1) as usize;
+        let rest: NodeSet = core.iter().enumerate().filter(|(at, _)| *at != candidate).map(|(_, node)| *node).collect();
         if quorums.has_phase1_quorum(rest) && quorums.has_phase2_quorum(rest) {
-            core.remove(out);
+            core.remove(candidate);
         }
     }
     Liveness::Core { nodes: core, within }
@@ -125,10 +125,10 @@ impl RandomFaults<'_> {
         self.lines.push((at, fault.into()));
     }
 
-    /// If `wanted` is set, adds between one and `most` faults. `fault` creates each one from a random duration.
-    pub fn some(&mut self, wanted: bool, most: u64, mut fault: impl FnMut(&mut Draw, &Cluster, Span) -> Action) {
+    /// If `wanted` is set, adds between one and `count_max` faults. `fault` creates each from a random duration.
+    pub fn some(&mut self, wanted: bool, count_max: u64, mut fault: impl FnMut(&mut Draw, &Cluster, Span) -> Action) {
         let run = self.scenario.run.0;
-        for _ in 0..if wanted { self.draw.range(1, most) } else { 0 } {
+        for _ in 0..if wanted { self.draw.range(1, count_max) } else { 0 } {
             let at = Time(self.draw.time(0, run * 9 / 10));
             let duration = Span(self.draw.log_time(Span::millis(2).0, run / 2));
             self.lines.push((at, fault(self.draw, &self.scenario.cluster, duration)));
@@ -173,23 +173,23 @@ pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario)
 
 /// A crash at a protocol event, in the middle of the node's step.
 fn mid_step(draw: &mut Draw, run: Span) -> Line {
-    let clients = |kind: &MessageKind| matches!(kind, MessageKind::Request | MessageKind::Response);
-    let between: Vec<MessageKind> =
-        MessageKind::NAMES.map(|(kind, _)| kind).into_iter().filter(|kind| !clients(kind)).collect();
+    let is_client_kind = |kind: &MessageKind| matches!(kind, MessageKind::Request | MessageKind::Response);
+    let peer_kinds: Vec<MessageKind> =
+        MessageKind::NAMES.map(|(kind, _)| kind).into_iter().filter(|kind| !is_client_kind(kind)).collect();
     let event = match draw.range(0, 9) {
-        0 => EventKind::Sends(*draw.pick(&between)),
-        1 => EventKind::Receives(*draw.pick(&between)),
+        0 => EventKind::Sends(*draw.pick(&peer_kinds)),
+        1 => EventKind::Receives(*draw.pick(&peer_kinds)),
         2..=4 => EventKind::Outputs,
         _ => draw.pick(&EventKind::NAMES).0,
     };
-    let most = if event == EventKind::Outputs { 4000 } else { 60 };
+    let nth_max = if event == EventKind::Outputs { 4000 } else { 60 };
     let trigger = Trigger {
         who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event,
         index: None,
         view: None,
         peer: None,
-        nth: draw.log(1, most) as u32,
+        nth: draw.log(1, nth_max) as u32,
         before: draw.coin(),
         delay: if draw.one_in(4) { Span(draw.log_time(10_000, 10_000_000)) } else { Span::ZERO },
     };
@@ -286,21 +286,21 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let timeout = scenario.cluster.options.election_timeout.0;
     for _ in 0..draw.range(1, 2) {
-        let from = draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
-        let shown = (from + draw.log_time(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
+        let lie_at = draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10);
+        let power_loss_at = (lie_at + draw.log_time(Span::millis(1).0, timeout * 8)).min(scenario.run.0);
         let duration = Some(Span(draw.log_time(Span::millis(2).0, timeout * 4)));
         let crash = Crash { node: Target::Node(node), power: Power(true), restart_after: duration }.into();
         let lie = Lie { node: Target::Node(node) }.into();
-        for (at, action) in [(from, lie), (shown, crash)] {
+        for (at, action) in [(lie_at, lie), (power_loss_at, crash)] {
             scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
         }
     }
 }
 
-/// Copies a member's disk and restores the copy later. There are two cases. The restore can happen in the same
-/// incarnation, provided that other members hold everything that this member knows. Or it happens at least two
-/// incarnations later, when the others have seen the newer incarnations. In the second case they reject the member, so
-/// it must not be a stable member.
+/// Copies a member's disk and restores the copy later. The restore happens either:
+/// - in the same incarnation, provided that other members hold everything that this member knows; or
+/// - at least two incarnations later, when the others have seen the newer incarnations. They then reject the member, so
+///   it must not be a stable member.
 pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (core, configuration) = (scenario.core(), scenario.cluster.configuration().expect("made to be legal"));
     let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
@@ -312,9 +312,9 @@ pub(super) fn old_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let mut act = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
-    let copied = draw.time(run / 10, run * 6 / 10);
-    act(copied, CopyDisk { node: target }.into());
-    let mut at = copied;
+    let copied_at = draw.time(run / 10, run * 6 / 10);
+    act(copied_at, CopyDisk { node: target }.into());
+    let mut at = copied_at;
     let pause = |draw: &mut Draw| draw.log_time(Span::millis(1).0, run / 8);
     for _ in 0..if undetectable { 0 } else { draw.range(2, 3) } {
         at += pause(draw);
@@ -400,7 +400,7 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
     use RotPart::{Body, Identity, Slot, Snapshot};
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.time(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
-    let crash = at + Span(draw.log_time(10_000, Span::millis(50).0));
+    let crash_at = at + Span(draw.log_time(10_000, Span::millis(50).0));
     for _ in 0..draw.log(1, 6) {
         let part = *draw.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
         let damage = *draw.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable]);
@@ -410,5 +410,5 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let duration = Some(Span(draw.log_time(Span::millis(2).0, Span::millis(200).0)));
     let action = Crash { node, power: Power(draw.coin()), restart_after: duration }.into();
-    scenario.plan.push(Line { condition: Condition::At(crash), action });
+    scenario.plan.push(Line { condition: Condition::At(crash_at), action });
 }

@@ -3,8 +3,8 @@
 //! Like AFL, or Mallory for distributed systems (Meng et al. 2023): run a plan, keep it if it reached a new state,
 //! change one of the kept plans, and run again. Most changes add one more fault at a point where the run reached a new
 //! state. This finds bugs that need several faults in sequence, such as a third leader that finds uncommitted entries
-//! of the second leader. Guidance pays off after a few dozen runs. Each guided seed is a complete small campaign, so
-//! its result depends only on the seed, however a sweep is split.
+//! of the second leader. Guidance pays off after a few dozen runs. Each guided seed runs its own small fuzzing
+//! campaign, so its result depends only on the seed, no matter how a sweep is split.
 
 use super::{
     draw::Draw,
@@ -44,7 +44,7 @@ pub(super) fn guided(draw: &mut Draw, scenario: &mut Scenario) {
 fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &mut BTreeSet<u64>) -> Scenario {
     let mut world = World::default();
     let mut corpus: Vec<CorpusEntry> = Vec::new();
-    let mut last = base.clone();
+    let mut last_productive = base.clone();
     let mut events = 0;
     for _ in 0..RUNS_MAX {
         let mut scenario = base.clone();
@@ -61,14 +61,14 @@ fn campaign(draw: &mut Draw, base: &Scenario, fresh_plan_percent: u64, known: &m
         if events > EVENTS_MAX {
             break;
         }
-        let new = |step: &&Moment| step.state.is_some_and(|state| known.insert(state));
-        let fresh: Vec<Point> = steps.iter().filter(new).map(|step| Point::of(step, &steps)).collect();
+        let is_new = |step: &&Moment| step.state.is_some_and(|state| known.insert(state));
+        let fresh: Vec<Point> = steps.iter().filter(is_new).map(|step| Point::of(step, &steps)).collect();
         if !fresh.is_empty() {
-            last.clone_from(&scenario);
+            last_productive.clone_from(&scenario);
             add_to_corpus(&mut corpus, CorpusEntry { scenario, fresh });
         }
     }
-    last
+    last_productive
 }
 
 /// A copy of one scenario from the corpus, with one mutation.
@@ -95,8 +95,8 @@ fn mutate(draw: &mut Draw, corpus: &[CorpusEntry]) -> Scenario {
 fn add_to_corpus(corpus: &mut Vec<CorpusEntry>, new: CorpusEntry) {
     corpus.push(new);
     if corpus.len() > CORPUS_MAX {
-        let least = (0..corpus.len()).min_by_key(|position| corpus[*position].fresh.len());
-        corpus.remove(least.expect("more than a few"));
+        let weakest = (0..corpus.len()).min_by_key(|position| corpus[*position].fresh.len());
+        corpus.remove(weakest.expect("more than a few"));
     }
 }
 
@@ -116,7 +116,7 @@ mod tests {
             };
             (0..3).map(campaign).sum()
         };
-        let (guided, blind) = (reached(FRESH_PLAN_PERCENT), reached(100));
-        assert!(guided * 10 > blind * 12, "{guided} against {blind}");
+        let (guided, unguided) = (reached(FRESH_PLAN_PERCENT), reached(100));
+        assert!(guided * 10 > unguided * 12, "{guided} versus {unguided}");
     }
 }

@@ -15,10 +15,10 @@ pub(super) fn at_limits(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     for _ in 0..if draw.coin() { draw.range(1, 3) } else { 0 } {
         let position = draw.range(0, (CLUSTER.len() + WORKLOAD.len()) as u64 - 1) as usize;
-        let (key, ends) = CLUSTER.iter().chain(WORKLOAD).nth(position).expect("within both tables");
-        let end = draw.pick(ends);
-        let set = if position < CLUSTER.len() { cluster.set(key, end) } else { workload.set(key, end) };
-        set.expect("a known key").expect("a valid value");
+        let (key, boundaries) = CLUSTER.iter().chain(WORKLOAD).nth(position).expect("within both tables");
+        let value = draw.pick(boundaries);
+        let result = if position < CLUSTER.len() { cluster.set(key, value) } else { workload.set(key, value) };
+        result.expect("a known key").expect("a valid value");
     }
     relax_blocking_limits(cluster, workload);
 }
@@ -49,9 +49,9 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
 /// history and of the run are final.
 pub(super) fn keep_snapshots_short(Scenario { cluster, workload, run, .. }: &mut Scenario) {
     let value = u64::from(workload.value);
-    let of_locks =
+    let lock_and_bank_bytes =
         if workload.lockers > 0 || workload.bank_clients > 0 { run.0 / 1_000_000 * HISTORY_BYTES_PER_MS } else { 0 };
-    let history = value * u64::from(workload.ops) + of_locks;
+    let history = value * u64::from(workload.ops) + lock_and_bank_bytes;
     let snapshot = value * u64::from(workload.keys) + history.min(cluster.history_bytes);
     cluster.options.snapshot_block = cluster.options.snapshot_block.max((snapshot / 64) as u32);
 }

@@ -52,17 +52,17 @@ fn lasting(draw: &mut Draw, duration: Span) -> FaultDuration {
 fn links_outside_ring(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
     let (open, oneway) = (draw.one_in(3), draw.one_in(3));
     let last = ends.len() - 1;
-    let next = |one: usize, other: usize| one + 1 == other || !open && (one, other) == (last, 0);
-    let on = |one: usize, other: usize| next(one, other) || !oneway && next(other, one);
-    pairs(ends).filter(|((one, _), (other, _))| !on(*one, *other)).map(|((_, from), (_, to))| (from, to)).collect()
+    let is_next = |one: usize, other: usize| one + 1 == other || !open && (one, other) == (last, 0);
+    let in_ring = |one: usize, other: usize| is_next(one, other) || !oneway && is_next(other, one);
+    pairs(ends).filter(|((one, _), (other, _))| !in_ring(*one, *other)).map(|((_, from), (_, to))| (from, to)).collect()
 }
 
 /// A random, non-empty set of directed links.
 fn any_links(draw: &mut Draw, ends: &[Endpoint]) -> Vec<(Endpoint, Endpoint)> {
-    let sparse = draw.range(2, 5);
+    let sparsity = draw.range(2, 5);
     let mut links = vec![(ends[0], ends[1])];
     let others = pairs(ends).map(|((_, from), (_, to))| (from, to)).filter(|link| *link != (ends[0], ends[1]));
-    links.extend(others.filter(|_| draw.one_in(sparse)));
+    links.extend(others.filter(|_| draw.one_in(sparsity)));
     links
 }
 

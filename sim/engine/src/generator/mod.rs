@@ -72,7 +72,7 @@ impl Profile {
     }
 }
 
-/// One seed out of this many is a guided campaign.
+/// One seed out of this many runs a coverage-guided search.
 const GUIDED_ONE_IN: u64 = 2048;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;
@@ -201,7 +201,7 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Outsider);
     if !calm {
         wiped_outsider(&mut substream, &mut scenario);
-        losing_disks(seed, &mut scenario);
+        data_loss_faults(seed, &mut scenario);
     }
     short_queues(draw, &kinds, &mut scenario);
     // These draws change the cluster settings, so they come before any dry run.
@@ -228,8 +228,8 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
 /// A cluster restored from a backup starts at a high log index, where faults at early indexes have no effect. So a plan
 /// with such faults disables the restore.
 fn skip_restore_for_indexed_faults(scenario: &mut Scenario) {
-    let names_index = |line: &Line| matches!(&line.action, Action::Rot(rot) if rot.index.is_some());
-    scenario.cluster.restored &= !scenario.plan.iter().any(names_index);
+    let targets_index = |line: &Line| matches!(&line.action, Action::Rot(rot) if rot.index.is_some());
+    scenario.cluster.restored &= !scenario.plan.iter().any(targets_index);
 }
 
 fn kinds(draw: &mut Draw, calm: bool, leased: bool) -> FaultKinds {
@@ -291,7 +291,7 @@ fn limit_locks(Scenario { cluster, workload, .. }: &mut Scenario, clocks_differ:
 }
 
 /// Faults in which a disk loses far more than a record. Each kind is drawn from a separate sequence.
-fn losing_disks(seed: u64, scenario: &mut Scenario) {
+fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
     lying_disk(&mut Draw::substream(seed, Substream::Lie), scenario);
     old_copy(&mut Draw::substream(seed, Substream::Copy), scenario);
     rotten_segment(&mut Draw::substream(seed, Substream::Segment), scenario);
@@ -333,18 +333,18 @@ fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
 
 /// Limits the queues of links to a few messages.
 fn short_queues(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
-    for family in [&mut scenario.network, &mut scenario.client_network] {
+    for network in [&mut scenario.network, &mut scenario.client_network] {
         if kinds.queues && draw.coin() {
-            family.queue = queue(draw);
+            network.queue = queue(draw);
         }
     }
 }
 
 /// Corrupts messages in transit.
 fn damage(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
-    for (on, family) in [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)] {
+    for (on, network) in [(kinds.links, &mut scenario.network), (kinds.client_links, &mut scenario.client_network)] {
         if on && draw.one_in(6) {
-            family.damage = draw.log(500, 20_000) as u32;
+            network.damage = draw.log(500, 20_000) as u32;
         }
     }
 }
@@ -357,15 +357,15 @@ fn extend_timeouts(scenario: &mut Scenario, slow: bool) {
     let Scenario { network, client_network, disk, cluster, order, .. } = scenario;
     let options = &cluster.options;
     let hop = network.delay.1.0 + order.latest().0;
-    let once = (client_network.delay.1.0 + hop) * 2 + disk.latency.1.0 * 6 + options.batch_interval.0;
+    let attempt = (client_network.delay.1.0 + hop) * 2 + disk.latency.1.0 * 6 + options.batch_interval.0;
     // A batch of a few bytes holds a single request, whatever the maximum count is.
     let batch = if options.max_batch_bytes < 1024 { 1 } else { options.max_batch as u64 };
     let turns = (2 * u64::from(cluster.clients)).div_ceil(cluster.window * batch);
-    cluster.client_retry = cluster.client_retry.max(Span(once * 2));
-    cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(once * (1 + turns)));
+    cluster.client_retry = cluster.client_retry.max(Span(attempt * 2));
+    cluster.client_deadline = cluster.client_deadline.max(cluster.client_retry).max(Span(attempt * (1 + turns)));
     // If the leader is not a stable member, its links can stay slow permanently.
-    let least = if slow { Span::secs(2) } else { Span::ZERO };
-    cluster.session_ttl = cluster.session_ttl.max(Span(once * (1 + turns) * 2)).max(least);
+    let ttl_min = if slow { Span::secs(2) } else { Span::ZERO };
+    cluster.session_ttl = cluster.session_ttl.max(Span(attempt * (1 + turns) * 2)).max(ttl_min);
 }
 
 #[cfg(test)]
@@ -379,7 +379,7 @@ pub(super) mod tests {
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
     pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), wanted: &[(Mark, u64)]) {
-        let (mut world, mut met) = (crate::world::World::default(), CoverageCounts::default());
+        let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..150 {
             let mut scenario = generate(Profile::Swarm, seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
@@ -389,11 +389,11 @@ pub(super) mod tests {
             assert_eq!(check::first_error(&scenario), None, "{scenario}");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
-            met.add(&outcome.marks);
+            reached.add(&outcome.marks);
         }
-        for (mark, least) in wanted {
-            let runs = met.iter().find(|(name, _)| name == mark.name()).map_or(0, |(_, runs)| runs);
-            assert!(runs >= *least, "{} in {runs} runs", mark.name());
+        for (mark, runs_min) in wanted {
+            let runs = reached.iter().find(|(name, _)| name == mark.name()).map_or(0, |(_, runs)| runs);
+            assert!(runs >= *runs_min, "{} in {runs} runs", mark.name());
         }
     }
 
@@ -403,10 +403,10 @@ pub(super) mod tests {
             for seed in 0..500 {
                 let scenario = generate(profile, seed);
                 assert_eq!(check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
-                let cuts =
+                let disconnects =
                     |line: &Line| matches!(line.action, Action::Crash(_) | Action::CrashAll(_) | Action::Isolate(_));
-                let is_cut = profile == Profile::Swarm && scenario.plan.iter().any(cuts);
-                assert!(!is_cut || !rare::has_long_timeouts(&scenario), "seed {seed}:\n{scenario}");
+                let has_disconnect = profile == Profile::Swarm && scenario.plan.iter().any(disconnects);
+                assert!(!has_disconnect || !rare::has_long_timeouts(&scenario), "seed {seed}:\n{scenario}");
                 let text = scenario.to_string();
                 assert_eq!(text.parse(), Ok(scenario.clone()), "seed {seed}:\n{text}");
                 assert_eq!(generate(profile, seed), scenario);
@@ -416,7 +416,7 @@ pub(super) mod tests {
 
     #[test]
     fn faults_at_dry_run_points_fire() {
-        let few = |scenario: &Scenario| {
+        let has_few_points = |scenario: &Scenario| {
             let at_point = |line: &Line| match &line.condition {
                 Condition::Event(trigger) => {
                     matches!(trigger.who, NodeSelector::Node(_)) && trigger.delay == Span::ZERO
@@ -426,10 +426,10 @@ pub(super) mod tests {
             (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
         };
         let mut world = crate::world::World::default();
-        let runs = (0..600).map(|seed| generate(Profile::Swarm, seed)).filter(few);
-        let first: Vec<bool> = runs.map(|scenario| world.run(&scenario).fired.contains(&true)).collect();
-        assert!(first.len() > 10, "{} of 600", first.len());
-        assert!(first.iter().all(|fired| *fired), "at least the first of them comes to pass");
+        let runs = (0..600).map(|seed| generate(Profile::Swarm, seed)).filter(has_few_points);
+        let any_fired: Vec<bool> = runs.map(|scenario| world.run(&scenario).fired.contains(&true)).collect();
+        assert!(any_fired.len() > 10, "{} of 600", any_fired.len());
+        assert!(any_fired.iter().all(|fired| *fired), "at least the first fault of each plan fires");
     }
 
     #[test]

@@ -36,7 +36,7 @@ impl Scale {
         two_digits(self.capacity * 1_000_000_000 / self.timeout.0)
     }
 
-    /// A load whose processing takes the bottleneck `timeouts` election timeouts.
+    /// A load that keeps the bottleneck busy for `timeouts` election timeouts.
     fn load(self, timeouts: u64, over: Span) -> Action {
         let writes = (self.capacity * timeouts / self.value) as u32;
         Load { writes: Writes { writes, value: self.value as u32, over } }.into()
@@ -95,12 +95,12 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
 
 /// A cluster with any replication mode, whose window, queues, log and timeouts leave room for the load.
 fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
-    let any = cluster(draw, &mut Draw::substream(seed, Substream::Bytes));
-    let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = any.options;
+    let drawn = cluster(draw, &mut Draw::substream(seed, Substream::Bytes));
+    let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = drawn.options;
     let mut cluster = Cluster {
         nodes: *draw.pick(&[3, 3, 3, 4, 5]),
         window: draw.log(8, 64),
-        implicit_commit: any.implicit_commit,
+        implicit_commit: drawn.implicit_commit,
         clients: draw.range(2, 5) as u8,
         session_ttl: election_timeout.times(draw.range(12, 24)),
         client_retry: election_timeout.times(draw.range(1, 2)),
@@ -127,13 +127,14 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
 /// Makes either the links or the disks the bottleneck. The other resources are often limited too.
 fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
     let rate = scale.rate();
-    let mut wider = |least| if draw.coin() { rate * draw.log(least, 4 * least) } else { 0 };
-    let (other, processor) = (wider(2), wider(16));
-    scenario.client_network.bandwidth = wider(16);
+    let mut higher_rate = |factor| if draw.coin() { rate * draw.log(factor, 4 * factor) } else { 0 };
+    let (other_rate, processor) = (higher_rate(2), higher_rate(16));
+    scenario.client_network.bandwidth = higher_rate(16);
     if processor > 0 {
         scenario.processor = Processor { message: Span(scale.timeout.0 / 2000), throughput: processor };
     }
-    (scenario.network.bandwidth, scenario.disk.throughput) = if draw.one_in(3) { (other, rate) } else { (rate, other) };
+    (scenario.network.bandwidth, scenario.disk.throughput) =
+        if draw.one_in(3) { (other_rate, rate) } else { (rate, other_rate) };
     scenario.network.buffer = two_digits(scale.capacity * 16);
 }
 

@@ -1,7 +1,7 @@
 //! Faults at protocol events that a dry run has shown to occur.
 //!
 //! Most bugs need only a few faults, each at the right point (PCT: Burckhardt et al. 2010, where each fault hits the
-//! right point with a probability of one over the number of points). Faults at random times mostly hit the long waits
+//! right one of n points with probability 1/n). Faults at random times mostly hit the long waits
 //! between the steps of the protocol, not the steps themselves. Therefore the scenario runs once without a plan. Each
 //! protocol event in that dry run is a point, and a few points are drawn with equal probability. The final run is
 //! identical to the dry run up to the first drawn point.
@@ -28,8 +28,8 @@ pub(super) struct Point {
 
 impl Point {
     pub(super) fn of(moment: &Moment, run: &[Moment]) -> Self {
-        let kind = |moment: &Moment| (moment.event.kind, moment.event.node);
-        let nth = run[..=moment.number].iter().filter(|other| kind(other) == kind(moment)).count() as u32;
+        let key = |moment: &Moment| (moment.event.kind, moment.event.node);
+        let nth = run[..=moment.number].iter().filter(|other| key(other) == key(moment)).count() as u32;
         Self { moment: *moment, nth }
     }
 }

@@ -51,11 +51,11 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
     let mut index = 1;
     for _ in 0..draw.range(1, 4) {
         index += draw.log(1, 32);
-        let noticed = draw.range(0, 2);
+        let index_offset = draw.range(0, 2);
         let sends = EventKind::Sends(MessageKind::Accepted);
         let delay = draw.log_time(10_000, 5_000_000);
         let mut act = |delay, action| {
-            let condition = when(NodeSelector::Node(node), sends, Some(index + noticed), 1, delay);
+            let condition = when(NodeSelector::Node(node), sends, Some(index + index_offset), 1, delay);
             scenario.plan.push(Line { condition, action });
         };
         for lost in index.saturating_sub(draw.range(0, 3)).max(1)..=index {
@@ -85,14 +85,14 @@ fn unidentified_losses(draw: &mut Draw, scenario: &mut Scenario) {
 fn stale_replies(draw: &mut Draw, scenario: &mut Scenario) {
     use MessageKind::{Entries, Fetch, Forward, Forwarded, HighWater, HighWaterAsk, ReadIndex, ReadIndexAsk};
     let timeout = scenario.cluster.options.election_timeout.0;
-    let answers = [
+    let reply_request_pairs = [
         (HighWater, HighWaterAsk),
         (HighWater, HighWaterAsk),
         (ReadIndex, ReadIndexAsk),
         (Forwarded, Forward),
         (Entries, Fetch),
     ];
-    let (kind, request) = *draw.pick(&answers);
+    let (kind, request) = *draw.pick(&reply_request_pairs);
     match kind {
         HighWater => read_at_participants(draw, scenario),
         ReadIndex | Forwarded => scenario.cluster.options.participant = Participant::Forward,
@@ -175,8 +175,8 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     workload.think = (Span::ZERO, Span(timeout.0 / 20));
 }
 
-/// Makes clients never time out, on connections that lose nothing, so every accepted request must be answered in the
-/// end. Therefore faults that prevent connections to a member are removed, and clients start after the cluster has been
+/// Makes clients never time out, on connections that lose nothing, so every accepted request must eventually be
+/// answered. So faults that prevent connections to a member are removed, and clients start after the cluster has been
 /// bootstrapped. Each client stops reading responses once, just when the leader starts to confirm a read.
 fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     use Action::{Partition, Pause, PauseClient, Skew, SlowDown, Transfer};
@@ -267,17 +267,17 @@ mod tests {
     #[test]
     fn non_stable_candidates_crash_permanently() {
         let (scenarios, _) = run_seeds(abandoned_candidacies);
-        let forever =
+        let crashes_permanently =
             |line: &Line| matches!(line.action, Action::Crash(Crash { node: Target::It, restart_after: None, .. }));
-        assert!(scenarios.iter().filter(|scenario| scenario.plan.iter().any(forever)).count() > 10);
+        assert!(scenarios.iter().filter(|scenario| scenario.plan.iter().any(crashes_permanently)).count() > 10);
     }
 
     #[test]
     fn returning_candidate_disrupts_leader_with_pending_reads() {
         let ((_, with), (_, without)) = (run_seeds(returning_candidate), run_seeds(long_timeouts));
-        for (counter, more) in [(Counter::ReadsNoted, 1000), (Counter::StepDowns, 10)] {
+        for (counter, margin) in [(Counter::ReadsNoted, 1000), (Counter::StepDowns, 10)] {
             let (with, without) = (with.get(counter), without.get(counter));
-            assert!(with > without + more, "{counter:?}: {with} against {without}");
+            assert!(with > without + margin, "{counter:?}: {with} versus {without}");
         }
     }
 

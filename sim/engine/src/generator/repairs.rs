@@ -28,9 +28,9 @@ fn moving_damage(draw: &mut Draw, scenario: &mut Scenario) {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
     let mut at = draw.time(run / 10, run / 3);
-    let away = nodes.remove(draw.range(0, nodes.len() as u64 - 1) as usize);
+    let isolated = nodes.remove(draw.range(0, nodes.len() as u64 - 1) as usize);
     let lasting = Some(Span(draw.log_time(timeout * 2, run)));
-    act(at, Isolate { node: Target::Node(away), lasting: lasting.into() }.into());
+    act(at, Isolate { node: Target::Node(isolated), lasting: lasting.into() }.into());
     for hit in 0..draw.range(2, 8) as usize {
         at += draw.log_time(Span::millis(4).0, timeout * 4);
         if at >= run {

@@ -80,7 +80,7 @@ fn slowdowns(random: &mut RandomFaults<'_>) {
 }
 
 fn disk_errors(random: &mut RandomFaults<'_>) {
-    // At most two errors: three failed reads of one block would damage a snapshot, beyond the fault budget.
+    // At most two errors: three failed reads of one block would damage a snapshot and exceed the fault budget.
     random.some(random.kinds.disk_errors, 2, |draw, cluster, duration| {
         FailDisk { node: draw.node(cluster.nodes), restart_after: Some(duration) }.into()
     });
@@ -123,22 +123,22 @@ fn clock_jumps(random: &mut RandomFaults<'_>) {
         let draw = &mut *random.draw;
         let at = Time(draw.time(0, run * 9 / 10));
         let node = Target::Node(NodeId(draw.range(0, u64::from(nodes) - 1) as u8));
-        let ahead = Shift { backward: false, by: Span(draw.log_time(Span::millis(1).0, Span::secs(20).0)) };
-        let behind = Span(draw.log_time(Span::millis(1).0, run / 2));
+        let forward_shift = Shift { backward: false, by: Span(draw.log_time(Span::millis(1).0, Span::secs(20).0)) };
+        let distance = Span(draw.log_time(Span::millis(1).0, run / 2));
         let hold = Span(draw.log_time(Span::millis(1).0, Span::millis(200).0));
         let backward = |by, lasting| Jump { node, by: Shift { backward: true, by }, lasting };
         let jump = match draw.range(0, 5) {
-            0..=1 => Jump { node, by: ahead, lasting: FaultDuration::default() },
-            2..=3 => backward(behind, draw.coin().then_some(hold).into()),
+            0..=1 => Jump { node, by: forward_shift, lasting: FaultDuration::default() },
+            2..=3 => backward(distance, draw.coin().then_some(hold).into()),
             4 => {
                 let times = draw.log(2, 16) as u32;
                 let flap = Flap { times, gap: Span(draw.log_time(Span::millis(1).0, hold.0)) };
                 let lasting = FaultDuration { time: Some(hold), flap: Some(flap) };
-                Jump { node, by: Shift { backward: draw.coin(), by: behind }, lasting }
+                Jump { node, by: Shift { backward: draw.coin(), by: distance }, lasting }
             }
             _ => {
                 random.add(at, Pause { node, lasting: Some(hold).into() });
-                Jump { node, by: ahead, lasting: FaultDuration::default() }
+                Jump { node, by: forward_shift, lasting: FaultDuration::default() }
             }
         };
         random.add(at, jump);

@@ -3,7 +3,7 @@
 //!
 //! In most scenarios, faults hit every member every few election timeouts, so an outage cannot be blamed on the
 //! protocol. Here the faults spare the stable members after a quarter of the run. Lasting effects of the earlier
-//! faults, such as an unset timer or a forgotten client, then show as an outage.
+//! faults, such as an unset timer or a forgotten client, then show up as an outage.
 
 use super::draw::{Draw, two_digits};
 use crate::scenario::{
@@ -17,8 +17,8 @@ const RUN_TIMEOUTS_MIN: u64 = 32;
 
 /// Keeps faults away from the stable members, if the quorum system permits the other members to fail.
 pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
-    let others = outsiders(draw, scenario);
-    if others.is_empty() {
+    let non_stable = outsiders(draw, scenario);
+    if non_stable.is_empty() {
         return;
     }
     let timeout = scenario.cluster.options.election_timeout;
@@ -32,22 +32,23 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     let pace = run * clients / u64::from(scenario.workload.ops) * 3 / 2;
     scenario.workload.think = (Span::ZERO, Span(two_digits(pace.max(1))));
 
-    let is_other = |action: &Action| matches!(action.target(), Some(Target::Node(node)) if others.contains(node));
+    let targets_outsider =
+        |action: &Action| matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node));
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
         // `Miscount` lasts until the member heals, so it is removed even if it begins early.
-        is_other(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
+        targets_outsider(&line.action) || is_early && !matches!(line.action, Action::Miscount(_) | Action::Rerank(_))
     });
     let mut act = |at: u64, action: Action| {
         scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     };
     act(healed_at, Heal {}.into());
-    for node in (0..scenario.cluster.nodes).map(NodeId).filter(|node| !others.contains(*node)) {
+    for node in (0..scenario.cluster.nodes).map(NodeId).filter(|node| !non_stable.contains(*node)) {
         act(healed_at, Resume { node: Target::Node(node) }.into());
         act(healed_at, Restart { node: Target::Node(node) }.into());
     }
     for _ in 0..draw.range(2, 12) {
-        let node = others.iter().nth(draw.range(0, others.len() as u64 - 1) as usize).expect("there is one");
+        let node = non_stable.iter().nth(draw.range(0, non_stable.len() as u64 - 1) as usize).expect("there is one");
         let (at, node) = (draw.time(healed_at, run), Target::Node(node));
         let duration = Some(Span(draw.log_time(timeout.0 / 8, timeout.0 * 4)));
         act(

@@ -23,7 +23,7 @@ pub struct EpochRange {
     /// The last index; `None` until the next change is chosen.
     pub last: Option<Index>,
     pub draft: ConfigurationDraft,
-    /// The disk that votes for each member, in member order. Empty while the disks from the bootstrap are the voters.
+    /// Each member's voting disk, in member order. Empty while the bootstrap disks are still the voters.
     pub disks: Vec<DiskNonce>,
     pub quorums: Quorums,
 }
@@ -76,7 +76,7 @@ impl Epochs {
         Epoch(self.ranges.len() as u32 - 1)
     }
 
-    /// The range that contains `index`, which is chosen or the next index to be chosen.
+    /// The range that contains `index`. The index must be chosen, or be the next one to be chosen.
     pub fn range_at_index(&self, index: Index) -> &EpochRange {
         self.ranges.iter().rev().find(|epoch_range| epoch_range.first <= index).unwrap_or(&self.ranges[0])
     }

@@ -167,8 +167,8 @@ impl Log {
         }
         // A proposal is safe if no other batch can be chosen in a lower view, now or later (Lamport: "safe at" a
         // ballot).
-        let other = slot.proposals.iter().filter(|p| p.view < view && p.digest != digest);
-        for Proposal { view: below, digest: conflicting, accepted, .. } in other.copied() {
+        let conflicts = slot.proposals.iter().filter(|p| p.view < view && p.digest != digest);
+        for Proposal { view: below, digest: conflicting, accepted, .. } in conflicts.copied() {
             let acceptors = accepted.union(may_accept_in(below));
             if quorums.phase2(acceptors) {
                 return Err((
@@ -183,7 +183,7 @@ impl Log {
         Ok(())
     }
 
-    /// Records the evidence from a message that `view` proposed this batch at this index.
+    /// Records that `view` proposed this batch at this index, as shown by a message.
     pub fn record_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
         self.proposal(view, index, digest).map(|_| ())
     }
@@ -213,7 +213,7 @@ impl Log {
         Ok(true)
     }
 
-    /// Records that `node` has lost every acceptance that is not in the log `before`. Chosen batches stay chosen.
+    /// Records that `node` has lost all acceptances except those in `before`. Chosen batches stay chosen.
     pub fn forget(&mut self, node: NodeId, before: &Log) {
         for (slot, index) in self.slots.iter_mut().zip(self.base.0 + 1..) {
             let index = Index(index);

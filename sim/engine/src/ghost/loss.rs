@@ -2,8 +2,8 @@
 //! recovery could not identify, or the state in a snapshot.
 //!
 //! A member with an *incomplete log* does not know everything that it has accepted. It must not report or use its last
-//! index, and must report the loss in every promise. This lasts until all indexes at which it may have accepted a batch
-//! before its restart are committed.
+//! index, and must report the loss in every promise. This lasts until the commit of every index at which it may have
+//! accepted a batch before its restart.
 
 use super::{Finding, Ghost, messages::VIEW_MAX};
 use crate::oracle::Oracle;
@@ -31,8 +31,8 @@ impl Ghost {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);
         if loss {
-            let mut below = (self.log.first().0..=self.log.last().0).rev().map(Index);
-            let last = below.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some());
+            let mut descending = (self.log.first().0..=self.log.last().0).rev().map(Index);
+            let last = descending.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some());
             self.losses.incomplete.insert(node, last.unwrap_or(Index::ZERO));
         }
     }
@@ -46,7 +46,7 @@ impl Ghost {
         Ok(())
     }
 
-    /// Checks that a member with an incomplete log is right to consider the log complete again.
+    /// Checks that a member with an incomplete log does not declare it complete too early.
     pub(super) fn check_log_repaired(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Recovery);
         let (last, prefix) = (self.losses.incomplete.remove(&node).unwrap_or(Index::ZERO), self.log.prefix());

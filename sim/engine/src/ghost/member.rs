@@ -29,8 +29,8 @@ pub struct MemberModel {
     pub accepted: Index,
     /// The disk id that the member has announced.
     pub nonce: Option<DiskNonce>,
-    /// Whether that disk joined an already running cluster. Such a disk votes only once a change of the configuration
-    /// names it.
+    /// Whether that disk joined an already running cluster. Such a disk votes only once a configuration change
+    /// makes it a voter.
     pub joined: bool,
     /// The highest view whose promise is implied by a message that the member has sent. From then on the member must
     /// accept nothing in lower views.
@@ -44,7 +44,7 @@ pub struct MemberModel {
     /// The highest request number used by the disks that this disk has replaced. Responses to their requests may still
     /// arrive.
     inherited_request_number: Option<u64>,
-    /// The index of the state that the cluster began with.
+    /// The last index covered by the cluster's initial state.
     base: Index,
     /// For each index above the base: the batch durably recorded as committed, and the event at which the record became
     /// durable.
@@ -138,7 +138,7 @@ pub struct ReportedEntry {
     pub accepted: Option<(View, Digest)>,
     /// Whether the node knows that the batch is committed.
     pub committed: bool,
-    /// A newer record of which only the id is readable.
+    /// A newer record that is unreadable except for its id.
     pub unknown: Option<Unknown>,
     /// Whether the node is certain that it has lost no newer record at this index.
     pub certain: bool,
@@ -314,11 +314,11 @@ impl MemberModel {
 
     /// Records the execution of a request, and checks that it comes after the previous one in the log.
     pub fn execute(&mut self, index: Index, position: u32) -> Result<(), Finding> {
-        let (node, (last, before)) = (self.node, self.volatile.executed);
-        if (last, before) >= (index, position) && last != Index::ZERO {
+        let (node, (last, last_position)) = (self.node, self.volatile.executed);
+        if (last, last_position) >= (index, position) && last != Index::ZERO {
             return Err((
                 Oracle::Once,
-                format!("{node} executes request {position} of {index} after request {before} of {last}"),
+                format!("{node} executes request {position} of {index} after request {last_position} of {last}"),
             ));
         }
         self.volatile.executed = (index, position);
@@ -329,7 +329,7 @@ impl MemberModel {
 /// The durable records at one index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DurableEntry {
-    /// The acceptance with the highest view among those that the node must report.
+    /// The highest-view acceptance that the node must report.
     pub accepted: Option<(View, Digest)>,
     /// The batch recorded as committed.
     pub committed: Option<Digest>,
@@ -352,10 +352,10 @@ impl DurableEntry {
             }
             // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
             // or as a record of which only the id is readable. The code below checks that the reported view is not
-            // lower than that of the durable acceptance. This check once wrongly rejected a report with only the id;
+            // lower than that of the durable acceptance. This check used to reject a report with only the id;
             // see `scenarios/commit-lost-after-its-batch-rotted.ios`.
-            let is_named = same || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
-            if !(loss && is_named) {
+            let is_reported = same || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
+            if !(loss && is_reported) {
                 return false;
             }
         }
@@ -408,7 +408,7 @@ mod tests {
                 certain,
             })
         };
-        for (entry, loss, truthful) in [
+        for (entry, loss, agrees) in [
             (reported(2, this, true, true), false, true),
             (reported(2, this, false, true), false, false),
             (reported(2, this, false, true), true, true),
@@ -419,7 +419,7 @@ mod tests {
             (None, true, true),
             (None, false, false),
         ] {
-            assert_eq!(held.agrees_with(entry, loss), truthful, "{entry:?} loss={loss}");
+            assert_eq!(held.agrees_with(entry, loss), agrees, "{entry:?} loss={loss}");
         }
     }
 }

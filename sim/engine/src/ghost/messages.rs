@@ -26,7 +26,7 @@ pub(super) struct ReportScope {
     pub(super) to: Index,
     /// Only acceptances in views below this one must be reported.
     pub(super) below: View,
-    /// Only commit records that were durable at the time of this event must be reported.
+    /// Only commit records that were durable at this event number must be reported.
     pub(super) until: u64,
     /// If true, entries that are missing or not marked as certain count as unknown.
     pub(super) loss: bool,
@@ -88,7 +88,7 @@ impl Ghost {
                 self.check_high_water(node, (to, view.epoch()), *high, *commit_index)
             }
             PeerMessage::ReadIndex { index: Some(index), .. } => self.check_read_index(node, to, *index),
-            // The promise named here only makes the receiver try a higher view, so it need not be durable.
+            // The promise in these messages only makes the receiver try a higher view, so it need not be durable.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
             PeerMessage::Forward { nonce, batch, .. } => {
                 self.check_batch_size(node, batch).and(self.check_request_number(node, nonce.1))
@@ -331,9 +331,9 @@ impl Ghost {
                         format!("{node} answers request {sequence} of {session}, which never took effect"),
                     ));
                 };
-                let first = *effect.reply.get_or_insert(reply);
+                let first_reply = *effect.reply.get_or_insert(reply);
                 let index = effect.index;
-                if first != reply {
+                if first_reply != reply {
                     return Err((
                         Oracle::Once,
                         format!(
@@ -354,16 +354,16 @@ impl Ghost {
     fn check_read(&mut self, node: NodeId, connection: ConnectionId, tag: u64) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         self.check_state_present(node)?;
-        let mut last = None;
+        let mut last_failure = None;
         for read in self.member(node).volatile.pending_reads(connection, tag) {
             let result = match read.mode {
                 // A stale read may return any earlier state. The check of the clients' history verifies that this state
                 // existed.
                 ReadMode::Stale => Ok(()),
                 ReadMode::Participant => {
-                    let otherwise =
+                    let fallback =
                         || self.check_leader_read(node, read).or_else(|_| self.check_read_index_read(node, read));
-                    self.check_quorum_read(node, read).or_else(|error| otherwise().map_err(|_| error))
+                    self.check_quorum_read(node, read).or_else(|error| fallback().map_err(|_| error))
                 }
                 ReadMode::Leader => self
                     .check_leader_read(node, read)
@@ -373,10 +373,10 @@ impl Ghost {
                 self.member(node).volatile.answer(connection, tag, read);
                 return Ok(());
             }
-            last = Some(result);
+            last_failure = Some(result);
         }
         let unrequested = || (Oracle::Read, format!("{node} answers read {tag} of {connection}, which nobody asked"));
-        last.unwrap_or_else(|| Err(unrequested()))
+        last_failure.unwrap_or_else(|| Err(unrequested()))
     }
 
     /// A node that answers a linearizable read must have executed everything that any member had executed when the read
@@ -418,7 +418,7 @@ impl Ghost {
     }
 
     /// Checks a leader read. A leader may have been replaced unnoticed since its last heartbeat. It was still the
-    /// leader when the read arrived if a phase 2 quorum followed it after the arrival, or if it held a lease.
+    /// leader when the read arrived if a phase 2 quorum acknowledged it afterwards, or if it held a lease.
     fn check_leader_read(&self, node: NodeId, read: PendingRead) -> Result<(), Finding> {
         self.check_read_is_current(node, read)?;
         let Some(view) = self.members[usize::from(node.0)].volatile.led else {
@@ -439,7 +439,7 @@ impl Ghost {
         Err((Oracle::Read, format!("{node} answers a read in {view} that only {followers} followed since it arrived")))
     }
 
-    /// The latest event at or after which every member of some phase 2 quorum followed `node` in `view`.
+    /// The highest event number since which (inclusive) a whole phase 2 quorum has acknowledged `node` in `view`.
     pub(super) fn last_followed(&self, node: NodeId, view: View) -> Result<Option<u64>, Finding> {
         let followed = |id: &NodeId| match self.members[usize::from(id.0)].followed.get(&node) {
             _ if *id == node => Some(self.events),
@@ -447,12 +447,12 @@ impl Ghost {
             _ => None,
         };
         let quorums = &self.log.epochs().of(view.epoch())?.quorums;
-        let everyone: Vec<(NodeId, u64)> = self.everyone.iter().filter_map(|id| Some((id, followed(&id)?))).collect();
-        let since = |event: u64| everyone.iter().filter(|(_, at)| *at >= event).map(|(id, _)| *id).collect::<NodeSet>();
-        Ok(everyone.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(since(*at))).max())
+        let acks: Vec<(NodeId, u64)> = self.everyone.iter().filter_map(|id| Some((id, followed(&id)?))).collect();
+        let since = |event: u64| acks.iter().filter(|(_, at)| *at >= event).map(|(id, _)| *id).collect::<NodeSet>();
+        Ok(acks.iter().map(|(_, at)| *at).filter(|at| quorums.phase2(since(*at))).max())
     }
 
-    /// Before a member leads another view, records which reads its previous view had confirmed.
+    /// Before a member leads another view, records which reads were confirmed in its previous view.
     pub(super) fn record_confirmed_reads(&mut self, node: NodeId) -> Result<(), Finding> {
         if let Some(view) = self.member(node).volatile.led
             && let Some(event) = self.last_followed(node, view)?
@@ -464,14 +464,14 @@ impl Ghost {
     }
 
     /// Checks and records a leader's answer to read index requests. The answer covers reads that had arrived before a
-    /// phase 2 quorum last followed the leader, or before it last relied on its lease.
+    /// phase 2 quorum last acknowledged the leader, or before the leader last relied on its lease.
     fn check_read_index(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let Some(view) = self.member(node).volatile.led else {
             return Err((Oracle::Read, format!("{node} tells {to} to read up to {index} without ever having led")));
         };
-        let by_lease = self.members[usize::from(node.0)].volatile.leased;
-        let Some(event) = self.last_followed(node, view)?.max(by_lease) else {
+        let leased_at = self.members[usize::from(node.0)].volatile.leased;
+        let Some(event) = self.last_followed(node, view)?.max(leased_at) else {
             return Err((Oracle::Read, format!("{node} tells {to} to read up to {index}, and nobody follows it")));
         };
         for reader in to.iter() {

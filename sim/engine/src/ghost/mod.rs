@@ -81,10 +81,10 @@ pub struct Ghost {
     /// Members whose disk might roll back to an earlier state, each with that state. Such a disk lies about syncs or
     /// has been copied.
     rollback_points: Vec<(MemberModel, Log)>,
-    /// Members that their peers reject because they run on an old copy of their disk. The ghost ignores their state and
-    /// messages.
+    /// Members that run on an old copy of their disk and are therefore rejected by their peers. The ghost ignores their
+    /// state and messages.
     rejected: NodeSet,
-    /// For each view that had a leader: the incarnation in which the leader led it.
+    /// For each view that had a leader: the incarnation of that leader.
     led: BTreeMap<View, u64>,
     effects: BTreeMap<(SessionId, Sequence), Effect>,
     /// The first durable snapshot of each index.
@@ -102,8 +102,8 @@ pub struct Ghost {
 }
 
 impl Ghost {
-    /// The ghost of a cluster with empty disks, on this many machines. `options` apply to every member. `rate_ppm` is
-    /// the largest rate error of any fast clock.
+    /// The ghost of a cluster of `machines` machines with empty disks. `options` apply to every member. `rate_ppm`
+    /// is the largest rate error of any fast clock.
     pub fn new(configuration: &Configuration, machines: u8, options: &Options, rate_ppm: u32) -> Self {
         let everyone: NodeSet = (0..machines).map(NodeId).collect();
         Self {
@@ -227,8 +227,8 @@ impl Ghost {
         member.promised > View::ZERO && member.incarnation == incarnation
     }
 
-    /// Saves the current state of a member whose disk might later roll back to it, because the disk starts to lie about
-    /// syncs or is copied. Until a rollback happens, the ghost treats all reported syncs as durable.
+    /// Saves a member's state when its disk is copied or starts to lie about syncs, because the disk might later roll
+    /// back to this state. Until a rollback happens, the ghost treats all reported syncs as durable.
     pub fn save_rollback_point(&mut self, node: NodeId) {
         self.rollback_points.retain(|(member, _)| member.node() != node);
         self.rollback_points.push((self.members[usize::from(node.0)].clone(), self.log.clone()));
@@ -259,12 +259,12 @@ impl Ghost {
         *self.member(node) = new;
     }
 
-    /// Whether a member has a disk that joined the running cluster.
+    /// Whether a member's disk joined the cluster after the bootstrap.
     pub fn has_joined(&self, node: NodeId) -> bool {
         self.members[usize::from(node.0)].joined
     }
 
-    /// Records that a member now runs on an old copy of its disk, so that its peers reject it.
+    /// Records that a member now runs on an old copy of its disk, which its peers reject.
     pub fn mark_rejected(&mut self, node: NodeId) {
         self.rejected.insert(node);
     }
@@ -312,8 +312,7 @@ impl Ghost {
                 self.check_commit_index(node, "records", index)
             }
             Fact::Snapshot(seal) => self.check_snapshot(node, seal),
-            // Slot records only repeat what the record bodies say, and notes about lost records do not prove an
-            // acceptance.
+            // Slot records only duplicate the record bodies, and markers of lost records do not prove an acceptance.
             Fact::Unknown { .. } | Fact::Loss | Fact::Whole | Fact::Slot { .. } | Fact::Newest { .. } => Ok(()),
         };
         self.check(now, result);

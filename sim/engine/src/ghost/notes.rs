@@ -1,4 +1,4 @@
-//! Checks of the trace events that a node reports. They are claims to be checked, never evidence.
+//! Checks of the trace events that a node reports. The ghost verifies them and never takes them on trust.
 
 use super::{Effect, ExecutedRequest, Finding, Ghost, Outcome};
 use crate::oracle::Oracle;

@@ -68,16 +68,16 @@ impl Quorums {
 
 impl Rule {
     fn holds(&self, nodes: NodeSet) -> bool {
-        let at = |row: u8, column: u8, columns: u8| nodes.contains(NodeId(row * columns + column));
+        let has = |row: u8, column: u8, columns: u8| nodes.contains(NodeId(row * columns + column));
         match self {
             Rule::AtLeast(count) => nodes.len() >= *count,
             Rule::Weight(weights, threshold) => {
                 nodes.iter().map(|node| weights[usize::from(node.0)]).sum::<u64>() >= *threshold
             }
             Rule::Column { rows, columns } => {
-                (0..*columns).any(|column| (0..*rows).all(|row| at(row, column, *columns)))
+                (0..*columns).any(|column| (0..*rows).all(|row| has(row, column, *columns)))
             }
-            Rule::Row { rows, columns } => (0..*rows).any(|row| (0..*columns).all(|column| at(row, column, *columns))),
+            Rule::Row { rows, columns } => (0..*rows).any(|row| (0..*columns).all(|column| has(row, column, *columns))),
             Rule::OneOf(sets) => sets.iter().any(|set| set.iter().all(|node| nodes.contains(node))),
         }
     }
@@ -89,13 +89,13 @@ mod tests {
     use crate::generator::{Profile, generate};
     use iosdb_core::ConfigurationDraft;
 
-    fn check(configuration: &Configuration) {
-        let (ours, theirs) = (Quorums::new(configuration), configuration.quorums());
+    fn assert_matches_core(configuration: &Configuration) {
+        let (independent, from_core) = (Quorums::new(configuration), configuration.quorums());
         let (members, quorum) = (configuration.members(), &configuration.draft().quorum);
         for bits in 0_u32..1 << members.len() {
             let set: NodeSet = members.iter().copied().filter(|id| bits >> id.0 & 1 == 1).collect();
-            assert_eq!(ours.phase2(set), theirs.has_phase2_quorum(set), "{quorum} of {members:?}: {set}");
-            assert_eq!(ours.phase1(set), theirs.has_phase1_quorum(set), "{quorum} of {members:?}: {set}");
+            assert_eq!(independent.phase2(set), from_core.has_phase2_quorum(set), "{quorum} of {members:?}: {set}");
+            assert_eq!(independent.phase1(set), from_core.has_phase1_quorum(set), "{quorum} of {members:?}: {set}");
         }
     }
 
@@ -107,7 +107,7 @@ mod tests {
             let named = [QuorumSpec::Majority, QuorumSpec::NonStrictMajority, QuorumSpec::AllIn, QuorumSpec::OneIn];
             for quorum in fixed.chain(named) {
                 let draft = ConfigurationDraft { members: members.clone(), quorum, ..Default::default() };
-                check(&Configuration::new(draft).unwrap());
+                assert_matches_core(&Configuration::new(draft).unwrap());
             }
         }
     }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn quorums_match_the_core_crate_for_generated_configurations() {
         for seed in 0..1000 {
-            check(&generate(Profile::Swarm, seed).cluster.configuration().unwrap());
+            assert_matches_core(&generate(Profile::Swarm, seed).cluster.configuration().unwrap());
         }
     }
 }

@@ -71,11 +71,11 @@ impl Ghost {
 
     /// Checks that `epoch` does not give a vote back to a removed disk, whose member might have stopped permanently.
     fn check_no_removed_voter(&self, epoch: Epoch) -> Result<(), Finding> {
-        let before = Epoch(epoch.0 - 1);
+        let previous = Epoch(epoch.0 - 1);
         for node in self.everyone.iter().filter(|node| self.members[usize::from(node.0)].nonce.is_some()) {
             let votes = |epoch| self.votes(node, epoch) == Ok(true);
             let promise_sent = self.members[usize::from(node.0)].promise_sent;
-            if votes(epoch) && !votes(before) && promise_sent > View::ZERO && promise_sent.epoch() < before {
+            if votes(epoch) && !votes(previous) && promise_sent > View::ZERO && promise_sent.epoch() < previous {
                 return Err((
                     Oracle::Epoch,
                     format!("the disk of {node} was removed, and votes again in epoch {epoch}"),
@@ -180,7 +180,7 @@ impl Ghost {
         }
     }
 
-    /// `node` relies on a snapshot up to `index`, so a durable one must exist.
+    /// Checks that `node` has a durable snapshot up to `index`, because it relies on one.
     pub(super) fn check_snapshot_durable(&mut self, node: NodeId, action: &str, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Durability);
         let durable = self.member(node).snapshot;
@@ -203,14 +203,14 @@ impl Ghost {
 
     pub(super) fn check_leader(&mut self, node: NodeId, view: View, action: &str) -> Result<(), Finding> {
         self.check_view_owner(node, view, action)?;
-        let volatile = self.member(node).volatile.number;
-        let first = *self.led.entry(view).or_insert(volatile);
-        if first == volatile {
+        let incarnation = self.member(node).volatile.number;
+        let first = *self.led.entry(view).or_insert(incarnation);
+        if first == incarnation {
             return Ok(());
         }
         Err((
             Oracle::Leadership,
-            format!("{node} {action} {view} as incarnation {volatile}, after incarnation {first} led it"),
+            format!("{node} {action} {view} as incarnation {incarnation}, after incarnation {first} led it"),
         ))
     }
 
@@ -225,7 +225,7 @@ impl Ghost {
         Err((Oracle::Leadership, format!("{node} leads {view}, which only {promised} have promised durably")))
     }
 
-    /// Checks an identity record that has become durable. If it names a new epoch, the member must hold every batch
+    /// Checks an identity record that has become durable. If it enters a new epoch, the member must hold every batch
     /// before that epoch, and must have recorded them as committed.
     pub(super) fn check_epoch_entry(&mut self, node: NodeId, identity: &Identity) -> Result<(), Finding> {
         let epoch = identity.promised.epoch();
@@ -271,7 +271,7 @@ impl Ghost {
         Err((Oracle::Bounds, format!("{node}: {name} holds {length}, its bound is {limit}")))
     }
 
-    /// Checks that a leader may rely on its lease for a read that has just arrived. No other leader must have been
+    /// Checks that a leader may rely on its lease for a read that has just arrived. No other leader may have been
     /// elected yet. A phase 2 quorum must also be unable to promise a higher view, whatever the permitted clock error.
     pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
@@ -291,11 +291,11 @@ impl Ghost {
         self.members[usize::from(node.0)].volatile.leased = Some(at);
         // Promises in later epochs do not count. A member that has entered a later epoch knows that this epoch is over.
         // In that case the read waits for the last index of this epoch, and is confirmed again.
-        let promised_higher = |id: &NodeId| {
+        let has_promised_higher = |id: &NodeId| {
             let promised = self.members[usize::from(id.0)].promised;
             promised > view && promised.epoch() == view.epoch()
         };
-        let promised_higher: NodeSet = self.everyone.iter().filter(promised_higher).collect();
+        let promised_higher: NodeSet = self.everyone.iter().filter(has_promised_higher).collect();
         if quorums.phase1(promised_higher) {
             return Err((
                 Oracle::Read,
@@ -303,11 +303,11 @@ impl Ghost {
             ));
         }
         let duration = min_lease_duration(lease);
-        let bound = |id: &NodeId| {
+        let is_bound = |id: &NodeId| {
             let granted = self.granted.get(&(*id, node));
-            *id == node || granted.is_some_and(|(of, at)| *of == view && self.now.since(*at) <= duration)
+            *id == node || granted.is_some_and(|(acked, at)| *acked == view && self.now.since(*at) <= duration)
         };
-        let bound: NodeSet = self.everyone.iter().filter(bound).collect();
+        let bound: NodeSet = self.everyone.iter().filter(is_bound).collect();
         if quorums.phase2(bound) {
             return Ok(());
         }

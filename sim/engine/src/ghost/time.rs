@@ -20,8 +20,8 @@ pub(super) struct Stamps {
     /// The batch at which log time lagged most behind real time. From that batch to any later one, log time must not
     /// advance by more than the real time that passed.
     baseline: Option<TimeSample>,
-    /// For each view: index and time of the latest stamp, or the commit index and log time at which the leader took
-    /// over if it has issued no stamp yet.
+    /// For each view: index and time of the latest stamp. Until the first stamp: the commit index and log time at which
+    /// the leader took over.
     last_stamp: BTreeMap<View, (Index, Time)>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
@@ -64,7 +64,7 @@ impl Stamps {
 
     /// Forgets the sessions that `node` expired in its current batch. Called when it finishes the batch or restarts.
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.expired.retain(|(on, _)| *on != node);
+        self.expired.retain(|(member, _)| *member != node);
     }
 }
 
@@ -72,13 +72,13 @@ impl Ghost {
     /// Begins to check the stamps of `view`. Its leader has executed everything up to `commit_index` and issues stamps
     /// from now on.
     pub(super) fn begin_log_time_checks(&mut self, view: View, commit_index: Index) {
-        let found = if commit_index == Index::ZERO {
+        let start_time = if commit_index == Index::ZERO {
             Some(Time::ZERO)
         } else {
             self.log.outcome(commit_index).map(|it| it.log_time)
         };
-        if let Some(found) = found {
-            self.stamps.last_stamp.insert(view, (commit_index, found));
+        if let Some(start_time) = start_time {
+            self.stamps.last_stamp.insert(view, (commit_index, start_time));
         }
     }
 
@@ -86,20 +86,20 @@ impl Ghost {
     /// one, and may exceed it by at most `STAMP_STEP_MAX` per index.
     pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
         let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.last_stamp.get_mut(&view)) else { return Ok(()) };
-        let (stamp, (at, before)) = (stamp.time, *last);
-        if index <= at {
+        let (stamp, (last_index, before)) = (stamp.time, *last);
+        if index <= last_index {
             return Ok(());
         }
         *last = (index, stamp);
         self.checks.count(Oracle::LogTime);
-        let limit = before + STAMP_STEP_MAX.times(index.0 - at.0);
+        let limit = before + STAMP_STEP_MAX.times(index.0 - last_index.0);
         if (before..=limit).contains(&stamp) {
             return Ok(());
         }
         Err((
             Oracle::LogTime,
             format!(
-                "{index} is stamped {stamp} in {view}, where log time was {before} after {at}; \
+                "{index} is stamped {stamp} in {view}, where log time was {before} after {last_index}; \
                  a step is at most {STAMP_STEP_MAX}"
             ),
         ))
@@ -141,7 +141,7 @@ impl Ghost {
         self.check_expirations(node, &sample, self.log.epochs().range_at_index(index).draft.session_ttl)
     }
 
-    /// The maximum progress of any clock of the cluster in this much real time.
+    /// The most that any clock of the cluster can advance during the real time `real`.
     fn max_clock_advance(&self, real: Span) -> Span {
         let drift = u128::from(real.0) * u128::from(self.rate_ppm) / 1_000_000;
         let limit = u128::from(real.0) + drift + u128::from(self.jumped.0) + u128::from(STAMP_SLACK_NANOS);
@@ -157,7 +157,7 @@ impl Ghost {
     /// that batch. Each session must have sent no request for its full lifetime, both in log time and in real time.
     /// Other activity only extends the lifetime.
     fn check_expirations(&mut self, node: NodeId, sample: &TimeSample, ttl: Span) -> Result<(), Finding> {
-        let expired = self.stamps.expired.iter().filter(|(on, _)| *on == node).map(|(_, session)| *session);
+        let expired = self.stamps.expired.iter().filter(|(member, _)| *member == node).map(|(_, session)| *session);
         for session in expired {
             self.checks.count(Oracle::LogTime);
             let last = self.stamps.last_activity.get(&session).copied().unwrap_or(self.stamps.registered(session));

@@ -23,7 +23,7 @@ pub(crate) trait Argument {
         Ok(())
     }
 
-    /// The member that the fault applies to, if this argument names it.
+    /// The member that the fault applies to, if this argument specifies it.
     fn target(&self) -> Option<Target> {
         None
     }
@@ -220,8 +220,8 @@ impl Argument for Vec<(Endpoint, Endpoint)> {
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
         let mut sorted = self.clone();
         sorted.sort_unstable();
-        if let Some(twice) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("{}>{} is named twice", twice[0].0, twice[0].1));
+        if let Some(duplicate) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("{}>{} is named twice", duplicate[0].0, duplicate[0].1));
         }
         self.iter().try_for_each(|(from, to)| check::link(scenario, Some(*from), Some(*to)))
     }
@@ -264,7 +264,9 @@ impl Argument for FaultDuration {
         }
         match (time, times, gap) {
             (_, None, None) => Ok(Self { time, flap: None }),
-            (Some(hold), Some(times), gap) => Ok(Self { time, flap: Some(Flap { times, gap: gap.unwrap_or(hold) }) }),
+            (Some(length), Some(times), gap) => {
+                Ok(Self { time, flap: Some(Flap { times, gap: gap.unwrap_or(length) }) })
+            }
             (None, ..) => Err("times=K needs for=TIME, the duration of each repetition".into()),
             (_, None, Some(_)) => Err("gap=TIME is the pause between repetitions, so it needs times=K".into()),
         }
@@ -278,11 +280,13 @@ impl Argument for FaultDuration {
     fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
         self.time.check(scenario, triggered)?;
         let Some(Flap { times, gap }) = self.flap else { return Ok(()) };
-        let most = check::FLAPS_MAX;
-        check::require((2..=most).contains(&times), || format!("times={times} is not within 2 to {most}"))?;
+        let max = check::FLAPS_MAX;
+        check::require((2..=max).contains(&times), || format!("times={times} is not within 2 to {max}"))?;
         check::time(gap)?;
-        let hold = self.time.unwrap_or(Span::ZERO);
-        check::require(hold > Span::ZERO && gap > Span::ZERO, || "a repeated fault needs for and gap above zero".into())
+        let length = self.time.unwrap_or(Span::ZERO);
+        check::require(length > Span::ZERO && gap > Span::ZERO, || {
+            "a repeated fault needs for and gap above zero".into()
+        })
     }
 
     fn lasting(&self) -> Option<FaultDuration> {
@@ -290,7 +294,7 @@ impl Argument for FaultDuration {
     }
 }
 
-/// `[for=TIME]`: the time until a member that the fault stops is started again. The fault schedules the restart itself.
+/// `[for=TIME]`: the time until the stopped member is restarted. The fault schedules the restart itself.
 impl Argument for Option<Span> {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         match rest.pair() {

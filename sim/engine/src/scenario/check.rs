@@ -1,4 +1,4 @@
-//! Validation of scenarios: everything that is named exists, and every number is within its bounds.
+//! Validation of scenarios: everything that they refer to exists, and every number is within its bounds.
 
 use super::{
     CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
@@ -80,26 +80,26 @@ pub(crate) fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(
 }
 
 fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
-    let at = |name| move |message| (name, message);
-    cluster(&scenario.cluster).map_err(at("cluster"))?;
-    links(&scenario.network).map_err(at("network"))?;
-    links(&scenario.client_network).map_err(at("client-network"))?;
-    order(scenario).map_err(at("order"))?;
-    disk(scenario).map_err(at("disk"))?;
-    time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(at("processor"))?;
-    clocks(scenario).map_err(at("clocks"))?;
-    workload(scenario).map_err(at("workload"))?;
-    whole_history(scenario).map_err(at("workload"))?;
-    require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(at("run"))?;
-    time(scenario.run).map_err(at("run"))?;
-    liveness(scenario).map_err(at("liveness"))
+    let in_directive = |name| move |message| (name, message);
+    cluster(&scenario.cluster).map_err(in_directive("cluster"))?;
+    links(&scenario.network).map_err(in_directive("network"))?;
+    links(&scenario.client_network).map_err(in_directive("client-network"))?;
+    order(scenario).map_err(in_directive("order"))?;
+    disk(scenario).map_err(in_directive("disk"))?;
+    time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(in_directive("processor"))?;
+    clocks(scenario).map_err(in_directive("clocks"))?;
+    workload(scenario).map_err(in_directive("workload"))?;
+    whole_history(scenario).map_err(in_directive("workload"))?;
+    require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
+    time(scenario.run).map_err(in_directive("run"))?;
+    liveness(scenario).map_err(in_directive("liveness"))
 }
 
 fn whole_history(Scenario { cluster, workload, .. }: &Scenario) -> Result<(), String> {
-    let least = Cluster::default().history_bytes;
-    require(!workload.needs_whole_history() || cluster.history_bytes >= least, || {
+    let minimum = Cluster::default().history_bytes;
+    require(!workload.needs_whole_history() || cluster.history_bytes >= minimum, || {
         format!(
-            "lockers and bank clients need the whole history: set history_bytes to at least {least}, or leave it out"
+            "lockers and bank clients need the whole history: set history_bytes to at least {minimum}, or leave it out"
         )
     })
 }
@@ -181,8 +181,8 @@ fn clocks(scenario: &Scenario) -> Result<(), String> {
     for (position, (node, ppm)) in scenario.clocks.iter().enumerate() {
         member(scenario, *node)?;
         skew(*ppm)?;
-        let before = position.checked_sub(1).map(|before| scenario.clocks[before].0);
-        require(before.is_none_or(|before| before < *node), || format!("the clock of {node} is set twice"))?;
+        let previous = position.checked_sub(1).map(|previous| scenario.clocks[previous].0);
+        require(previous.is_none_or(|previous| previous < *node), || format!("the clock of {node} is set twice"))?;
     }
     Ok(())
 }
@@ -214,8 +214,8 @@ fn liveness(scenario: &Scenario) -> Result<(), String> {
     nodes.iter().try_for_each(|node| member(scenario, *node))?;
     let core: NodeSet = scenario.core().into_iter().collect();
     let configurations = scenario.configurations()?;
-    let mut systems = configurations.iter().map(Configuration::quorums);
-    require(systems.all(|quorums| quorums.has_phase1_quorum(core) && quorums.has_phase2_quorum(core)), || {
+    let mut quorum_systems = configurations.iter().map(Configuration::quorums);
+    require(quorum_systems.all(|quorums| quorums.has_phase1_quorum(core) && quorums.has_phase2_quorum(core)), || {
         format!("the core {core} lacks a phase 1 or a phase 2 quorum, so it cannot commit anything")
     })
 }
@@ -299,8 +299,8 @@ pub(crate) fn link(scenario: &Scenario, from: Option<Endpoint>, to: Option<Endpo
     to.map_or(Ok(()), |end| existing(scenario, end))?;
     if let (Some(from), Some(to)) = (from, to) {
         require(from != to, || format!("{from} has no link to itself"))?;
-        let clients = matches!((from, to), (Endpoint::Client(_), Endpoint::Client(_)));
-        require(!clients, || format!("clients have no links to each other, so there is no {from}>{to}"))?;
+        let both_clients = matches!((from, to), (Endpoint::Client(_), Endpoint::Client(_)));
+        require(!both_clients, || format!("clients have no links to each other, so there is no {from}>{to}"))?;
     }
     Ok(())
 }

@@ -167,7 +167,7 @@ impl Subject {
     }
 }
 
-/// An action of a node that a plan can wait for. Variants without a comment are trace events ([`Note`]) of that name.
+/// An action of a node that a plan can wait for. Undocumented variants are trace events ([`Note`]).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum EventKind {
     /// `sends KIND`: a message leaves for one receiver.
@@ -208,7 +208,7 @@ pub enum EventKind {
 }
 
 impl EventKind {
-    /// Names of the events that do not name a kind of message.
+    /// Names of the events that take no message kind as an argument.
     pub const NAMES: [(EventKind, &'static str); 27] = [
         (EventKind::Outputs, "outputs"),
         (EventKind::Writes, "writes"),
@@ -282,8 +282,7 @@ impl EventKind {
         }
     }
 
-    /// The event that corresponds to a trace event of a node, with its view and index; `None` if plans cannot wait for
-    /// it.
+    /// Converts a node's trace event to its event kind, view and index; `None` if plans cannot wait for it.
     pub fn of_note(note: &Note) -> Option<(EventKind, Option<View>, Option<Index>)> {
         Some(match note {
             Note::Opened { promised, .. } => (EventKind::Opens, Some(*promised), None),
@@ -344,8 +343,8 @@ mod tests {
     #[test]
     fn event_numbers_are_unique_and_below_128() {
         let kinds = MessageKind::NAMES.iter().map(|(kind, _)| *kind);
-        let of_messages = kinds.flat_map(|kind| [EventKind::Sends(kind), EventKind::Receives(kind)]);
-        let events: Vec<_> = EventKind::NAMES.iter().map(|(event, _)| *event).chain(of_messages).collect();
+        let message_events = kinds.flat_map(|kind| [EventKind::Sends(kind), EventKind::Receives(kind)]);
+        let events: Vec<_> = EventKind::NAMES.iter().map(|(event, _)| *event).chain(message_events).collect();
         let positions: BTreeSet<u32> = events.iter().map(|event| event.position()).collect();
         assert_eq!(positions.len(), events.len());
         assert!(positions.iter().all(|position| *position < 128));

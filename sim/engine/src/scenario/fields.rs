@@ -44,14 +44,14 @@ impl Value for Percent {
 
 impl Value for Span {
     fn read(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|bad| format!("\"{text}\": {bad}"))
+        text.parse().map_err(|error| format!("\"{text}\": {error}"))
     }
     fn write(&self) -> String {
         self.to_string()
     }
 }
 
-/// An inclusive range; a single value stands for both ends.
+/// An inclusive range; a single value is both its minimum and its maximum.
 impl Value for (Span, Span) {
     fn read(text: &str) -> Result<Self, String> {
         let (low, high) = text.split_once("..").unwrap_or((text, text));
@@ -182,11 +182,11 @@ macro_rules! record {
 
             fn settings(&self) -> Vec<String> {
                 let default = Self::default();
-                let mut all = Vec::new();
+                let mut pairs = Vec::new();
                 $(if self.$($path).+ != default.$($path).+ {
-                    all.push(format!("{}={}", $key, self.$($path).+.write()));
+                    pairs.push(format!("{}={}", $key, self.$($path).+.write()));
                 })*
-                all
+                pairs
             }
         }
     };

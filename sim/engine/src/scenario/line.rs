@@ -23,17 +23,17 @@ pub(crate) fn operation(rest: &mut Words<'_>) -> Result<Operation, String> {
 
 /// Parses the rest of a `set` line.
 pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
-    let what = rest.next("delay, drop, duplicate or sync")?;
-    if what == "sync" {
+    let decision = rest.next("delay, drop, duplicate or sync")?;
+    if decision == "sync" {
         return set_sync(rest);
     }
-    if !["delay", "drop", "duplicate"].contains(&what) {
-        return Err(unknown("decision", what, ["delay", "drop", "duplicate", "sync"]));
+    if !["delay", "drop", "duplicate"].contains(&decision) {
+        return Err(unknown("decision", decision, ["delay", "drop", "duplicate", "sync"]));
     }
     let link = rest.next("a link, such as n0>any")?;
     let (from, to) = link.split_once('>').ok_or_else(|| format!("\"{link}\" is not a link, such as n0>any"))?;
-    let either = |name| if name == "any" { Ok(None) } else { Endpoint::parse(name).map(Some) };
-    let (from, to) = (either(from)?, either(to)?);
+    let endpoint_or_any = |name| if name == "any" { Ok(None) } else { Endpoint::parse(name).map(Some) };
+    let (from, to) = (endpoint_or_any(from)?, endpoint_or_any(to)?);
     let message = rest.next("a kind of message, or any")?;
     let kind = if message == "any" { None } else { Some(kind(message)?) };
     let (mut at_view, mut index, mut nth) = (None, None, None);
@@ -45,7 +45,7 @@ pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {
             other => return Err(unknown("key", other, ["view", "index", "nth"])),
         }
     }
-    let effect = match what {
+    let effect = match decision {
         "delay" => Delivery::Delay(span(rest.next("a length of time")?)?),
         "duplicate" => Delivery::Duplicate(span(rest.next("a length of time")?)?),
         _ => Delivery::Drop,

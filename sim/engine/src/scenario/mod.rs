@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! ios-scenario 1
-//! # A leader that crashes after a write is chosen and before it reports that must not lose the write.
+//! # A chosen write must survive if the leader crashes before it announces that the write is chosen.
 //! expect ok
 //! cluster nodes=3 quorum=majority window=8 explicit_commit=on clients=2
 //! seed 0x51c3
@@ -20,7 +20,7 @@
 //! A plan is a list of [`Line`]s, each with a condition and an action. A condition is a point in time, a protocol
 //! event, or the end of a client's operation. A condition on a protocol event survives code changes much better than a
 //! fixed time. Small decisions (delays, losses, the effect of a crash on a disk) are keyed random choices, see
-//! [`crate::choice`]; an [`Override`] fixes one such decision by hand.
+//! [`crate::choice`]; an [`Override`] sets one such decision by hand.
 //!
 //! The format deliberately has no directive that the simulator does not implement.
 
@@ -87,7 +87,7 @@ pub struct Scenario {
     pub workload: Workload,
     /// Conditions and actions, in the order written. Lines that become due at the same time act in this order.
     pub plan: Vec<Line>,
-    /// Random decisions that are fixed by hand. The first match applies.
+    /// Random decisions that are set by hand. The first match applies.
     pub overrides: Vec<Override>,
     /// The length of the safety phase, the part of the run in which faults are injected. Lines of the plan do not act
     /// after it.
@@ -126,8 +126,8 @@ pub struct Cluster {
     pub history_bytes: u64,
     /// Whether the cluster is restored from a backup.
     pub restored: bool,
-    /// Whether the run includes a rolling upgrade: at each start a member runs the newest version or an older one, as
-    /// far as its data directory permits.
+    /// Whether the run includes a rolling upgrade: at each start a member runs the newest version or an older one that
+    /// its data directory permits.
     pub upgrades: bool,
     /// The local settings of every member.
     pub options: Options,
@@ -212,7 +212,7 @@ pub struct Links {
     pub queue: u32,
     /// Bytes per second in each direction of each link; 0 for no limit.
     pub bandwidth: u64,
-    /// The number of bytes that may queue for the link's bandwidth. Further messages are lost.
+    /// The number of bytes that may wait to be sent when bandwidth is limited. Further messages are lost.
     pub buffer: u64,
 }
 
@@ -242,7 +242,7 @@ impl Default for Links {
 pub struct Disk {
     /// Minimum and maximum duration of an operation, including its sync.
     pub latency: (Span, Span),
-    /// Probability that a power loss loses an unsynced write.
+    /// Probability that a power loss discards an unsynced write.
     pub lost: u32,
     /// Probability that a power loss tears an unsynced write that is not lost.
     pub torn: u32,

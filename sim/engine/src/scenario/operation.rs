@@ -56,7 +56,7 @@ impl Operation {
 
     /// Whether two of its verbs can write the same key.
     pub fn writes_twice(&self) -> bool {
-        let keys: Vec<_> = self.verbs.iter().filter_map(Verb::written).collect();
+        let keys: Vec<_> = self.verbs.iter().filter_map(Verb::written_key).collect();
         (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
     }
 
@@ -68,7 +68,7 @@ impl Operation {
 
 impl Verb {
     /// The key that the verb can write, if any.
-    fn written(&self) -> Option<&[u8]> {
+    fn written_key(&self) -> Option<&[u8]> {
         match self {
             Verb::Put(key, _) | Verb::Delete(key) | Verb::Absent(key, _) | Verb::Cas(key, ..) => Some(key),
             Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. } => None,
@@ -175,7 +175,7 @@ pub struct Workload {
     pub claim_faults: bool,
     /// If not zero, the first holder of the lock keeps it for the whole run, on a lease with this TTL.
     pub lease: Span,
-    /// Whether holders of the lock write with their fencing tokens.
+    /// Whether lock holders attach their fencing tokens to their writes.
     pub tokens: bool,
     /// The number of clients that transfer money between accounts.
     pub bank_clients: u8,
@@ -239,8 +239,8 @@ impl Workload {
 
     /// The `number`-th generated operation of a client, counted from 1.
     pub fn operation(&self, choose: Chooser, client: u8, number: u32) -> Operation {
-        let key = |what: u64| [u64::from(client), u64::from(number), what];
-        let percent = |what| choose.between(0, 99, Stream::Operation, &key(what));
+        let key = |decision: u64| [u64::from(client), u64::from(number), decision];
+        let percent = |decision| choose.between(0, 99, Stream::Operation, &key(decision));
         let verb = |position: u64, read: bool| self.verb(choose, client, number, position, read);
         if percent(0) < u64::from(self.reads.0) {
             let mode = match () {
@@ -258,7 +258,7 @@ impl Workload {
         for position in 0..count {
             operation.verbs.push(verb(position, percent(10 + position) < 40));
             if operation.writes_twice() {
-                let key = operation.verbs.pop().as_ref().and_then(Verb::written).unwrap_or_default().to_vec();
+                let key = operation.verbs.pop().as_ref().and_then(Verb::written_key).unwrap_or_default().to_vec();
                 operation.verbs.push(Verb::Get(key));
             }
         }
@@ -304,15 +304,15 @@ impl Workload {
                 _ => Verb::Get(name),
             };
         }
-        let share = draw(0, 99, 2);
+        let roll = draw(0, 99, 2);
         let (deletes, cas) = (u64::from(self.deletes.0), u64::from(self.cas.0));
         let value = self.padded(format!("{client}.{number}.{position}"));
-        if share < deletes {
+        if roll < deletes {
             Verb::Delete(name)
-        } else if share < deletes + cas && draw(0, 7, 5) == 0 {
+        } else if roll < deletes + cas && draw(0, 7, 5) == 0 {
             Verb::Absent(name, value)
-        } else if share < deletes + cas {
-            Verb::Cas(name, self.guess(choose, client, number, position), value)
+        } else if roll < deletes + cas {
+            Verb::Cas(name, self.guess_expected_value(choose, client, number, position), value)
         } else {
             Verb::Put(name, value)
         }
@@ -320,13 +320,13 @@ impl Workload {
 
     /// Guesses the expected value for a compare-and-set: one that some client might have written recently. A
     /// compare-and-set that never matched would test nothing.
-    fn guess(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
+    fn guess_expected_value(&self, choose: Chooser, client: u8, number: u32, position: u64) -> Vec<u8> {
         let draw = |high, what: u64| {
             choose.between(0, high, Stream::Operation, &[u64::from(client), u64::from(number), position, what])
         };
-        let of = draw(u64::from(client) + 1, 3);
-        let back = 1 + draw(3, 4);
-        self.padded(format!("{of}.{}.0", u64::from(number).saturating_sub(back).max(1)))
+        let writer = draw(u64::from(client) + 1, 3);
+        let operations_ago = 1 + draw(3, 4);
+        self.padded(format!("{writer}.{}.0", u64::from(number).saturating_sub(operations_ago).max(1)))
     }
 
     fn padded(&self, text: String) -> Vec<u8> {

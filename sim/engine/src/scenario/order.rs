@@ -2,7 +2,7 @@
 //!
 //! With independent delays each of two racing messages wins about equally often, so runs in which one side loses many
 //! races in a row are rare. Random priorities with a few changes (PCT: Burckhardt et al. 2010, applied to messages) and
-//! a single slow link produce such runs, and many bugs show only in such runs.
+//! a single slow link produce such runs, and many bugs appear only in them.
 
 use super::{
     parse::{Words, node, span, unknown},
@@ -36,7 +36,7 @@ pub enum Order {
     },
 }
 
-/// The unit to which a priority applies.
+/// What a priority is assigned to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RankedBy {
     Links,

@@ -1,5 +1,5 @@
-//! Parses the text of a scenario. Every error names its line and, if a known word is similar, suggests it. The result
-//! has passed [`super::check`].
+//! Parses the text of a scenario. Every error has a line number, and suggests a similar known word if there is one. The
+//! result has passed [`super::check`].
 
 use super::{
     Condition, Expect, FORMAT, Line, Liveness, NodeSelector, Scenario, Trigger,
@@ -106,14 +106,14 @@ impl Reader {
                     return Err(format!("a second \"{single}\"; the first is in line {line}"));
                 }
                 self.seen.push((single, number));
-                self.single(single, &mut rest)?;
+                self.unique_directive(single, &mut rest)?;
             }
         }
         rest.end()
     }
 
-    /// A directive that may occur only once.
-    fn single(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<(), String> {
+    /// Parses a directive that may occur only once.
+    fn unique_directive(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<(), String> {
         let scenario = &mut self.scenario;
         match directive {
             "ios-scenario" => {
@@ -230,7 +230,7 @@ impl<'a> Words<'a> {
 
 pub(crate) fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
     match closest_name(name, known.clone()) {
-        Some(near) => format!("unknown {what} \"{name}\"; did you mean \"{near}\"?"),
+        Some(suggestion) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
         None => {
             let all: Vec<&str> = known.into_iter().collect();
             format!("unknown {what} \"{name}\"; there are {}", all.join(", "))
@@ -311,7 +311,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
         }
     };
     let mut trigger = Trigger { who, event, index: None, view: None, peer: None, nth: 1, before, delay: Span::ZERO };
-    let peer = match event {
+    let peer_key = match event {
         EventKind::Sends(_) => "to",
         EventKind::Receives(_) => "from",
         _ => "",
@@ -322,7 +322,7 @@ fn trigger(before: bool, rest: &mut Words<'_>) -> Result<Trigger, String> {
             "view" => trigger.view = Some(view(value)?),
             "nth" => trigger.nth = Value::read(value)?,
             "in" => trigger.delay = span(value)?,
-            key if key == peer => trigger.peer = Some(node(value)?),
+            key if key == peer_key => trigger.peer = Some(node(value)?),
             other => return Err(unknown("key", other, ["index", "view", "nth", "in", "to", "from"])),
         }
     }
@@ -345,8 +345,8 @@ pub(super) fn kind(text: &str) -> Result<MessageKind, String> {
 }
 
 pub(crate) fn view(text: &str) -> Result<View, String> {
-    let (epoch, within) = text.split_once(':').unwrap_or(("0", text));
-    let parts = within.split_once('.').and_then(|(round, owner)| {
+    let (epoch, in_epoch) = text.split_once(':').unwrap_or(("0", text));
+    let parts = in_epoch.split_once('.').and_then(|(round, owner)| {
         let (epoch, round): (u32, u64) = (epoch.parse().ok()?, round.parse().ok()?);
         Some(View { round: View::first_of(Epoch(epoch)).round.checked_add(round)?, node: node(owner).ok()? })
     });

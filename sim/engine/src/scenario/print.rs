@@ -104,14 +104,14 @@ impl fmt::Display for Trigger {
             let key = if matches!(self.event, EventKind::Receives(_)) { "from" } else { "to" };
             write!(f, " {key}={peer}")?;
         }
-        filter(f, "view", self.view)?;
-        filter(f, "index", self.index)?;
-        filter(f, "nth", Some(self.nth).filter(|nth| *nth != 1))?;
-        filter(f, "in", Some(self.delay).filter(|delay| *delay != Span::ZERO))
+        write_pair(f, "view", self.view)?;
+        write_pair(f, "index", self.index)?;
+        write_pair(f, "nth", Some(self.nth).filter(|nth| *nth != 1))?;
+        write_pair(f, "in", Some(self.delay).filter(|delay| *delay != Span::ZERO))
     }
 }
 
-fn filter(f: &mut fmt::Formatter<'_>, key: &str, value: Option<impl fmt::Display>) -> fmt::Result {
+fn write_pair(f: &mut fmt::Formatter<'_>, key: &str, value: Option<impl fmt::Display>) -> fmt::Result {
     value.map_or(Ok(()), |value| write!(f, " {key}={value}"))
 }
 
@@ -175,10 +175,10 @@ impl fmt::Display for Override {
                     Delivery::Drop => "drop",
                     Delivery::Duplicate(_) => "duplicate",
                 };
-                write!(f, "set {name} {}>{} {}", any(*from), any(*to), any(*kind))?;
-                filter(f, "view", *view)?;
-                filter(f, "index", *index)?;
-                filter(f, "nth", *nth)?;
+                write!(f, "set {name} {}>{} {}", or_any(*from), or_any(*to), or_any(*kind))?;
+                write_pair(f, "view", *view)?;
+                write_pair(f, "index", *index)?;
+                write_pair(f, "nth", *nth)?;
                 match effect {
                     Delivery::Delay(span) | Delivery::Duplicate(span) => write!(f, " {span}"),
                     Delivery::Drop => Ok(()),
@@ -197,8 +197,8 @@ impl fmt::Display for Override {
     }
 }
 
-fn any(what: Option<impl fmt::Display>) -> String {
-    what.map_or_else(|| "any".into(), |what| what.to_string())
+fn or_any(value: Option<impl fmt::Display>) -> String {
+    value.map_or_else(|| "any".into(), |value| value.to_string())
 }
 
 impl fmt::Display for Liveness {

@@ -102,7 +102,7 @@ fn scenario_with_every_directive_round_trips() {
     assert_eq!(scenario.to_string(), text);
     for name in faults::NAMES {
         let form = name.replace("cX", "c");
-        assert!(text.lines().any(|line| format!("{line} ").contains(&format!(" {form}"))), "{name} is missing above");
+        assert!(text.lines().any(|line| format!("{line} ").contains(&format!(" {form}"))), "no line uses {name}");
     }
     let others = [
         "cluster lease=100ms/500ppm\nseed 0",
@@ -125,11 +125,11 @@ fn gap_of_repeated_fault_defaults_to_its_duration() {
 
 #[test]
 fn whitespace_comments_and_explicit_defaults_are_ignored() {
-    let spelled = "\n# A story.\nios-scenario 1 # the first\n\n  expect ok\ncluster nodes=3   quorum=majority # three\n\
+    let verbose = "\n# A story.\nios-scenario 1 # the first\n\n  expect ok\ncluster nodes=3   quorum=majority # three\n\
                    seed 0x10\n\
                    when any leads nth=1 crash it power\nrun 2s\nliveness within=20s\n";
     let plain = "ios-scenario 1\nexpect ok\nseed 16\nwhen any leads crash it power\nrun 2s\n";
-    let scenario: Scenario = spelled.parse().unwrap();
+    let scenario: Scenario = verbose.parse().unwrap();
     assert_eq!(scenario.to_string(), plain);
     assert_eq!(Ok(scenario), plain.parse());
     assert_eq!("ios-scenario 1".parse(), Ok(Scenario::default()));

@@ -79,9 +79,9 @@ fn quoted_word(text: &str) -> Result<(Word, &str), String> {
 
 /// Formats a byte string as a word: unquoted if that is unambiguous, otherwise in quotes.
 pub fn word_of(bytes: &[u8]) -> String {
-    let plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\#;=".contains(byte);
+    let needs_no_quotes = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\#;=".contains(byte);
     match std::str::from_utf8(bytes) {
-        Ok(text) if !bytes.is_empty() && bytes.iter().all(plain) => text.to_string(),
+        Ok(text) if !bytes.is_empty() && bytes.iter().all(needs_no_quotes) => text.to_string(),
         _ => quote(bytes),
     }
 }

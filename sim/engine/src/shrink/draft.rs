@@ -9,7 +9,7 @@ use iosdb_core::Span;
 use std::ops::Range;
 
 /// The number of lines at the start of every scenario that are never removed.
-const HEAD: usize = 2;
+const HEADER_LINES: usize = 2;
 
 /// The lines of a scenario.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,19 +45,19 @@ impl Draft {
     pub(crate) fn lines(&self) -> Vec<usize> {
         let is_removable =
             |position: &usize| !["seed ", "run "].iter().any(|word| self.lines[*position].starts_with(word));
-        (HEAD..self.lines.len()).filter(is_removable).collect()
+        (HEADER_LINES..self.lines.len()).filter(is_removable).collect()
     }
 
     /// The positions of lines with settings, which precede the plan.
     pub(super) fn settings(&self) -> Vec<usize> {
         let directives =
             ["cluster ", "network ", "client-network ", "order ", "disk ", "processor ", "clocks ", "workload "];
-        let sets = |line: &String| directives.iter().any(|word| line.starts_with(word));
-        (0..self.lines.len()).filter(|position| sets(&self.lines[*position])).collect()
+        let has_settings = |line: &String| directives.iter().any(|word| line.starts_with(word));
+        (0..self.lines.len()).filter(|position| has_settings(&self.lines[*position])).collect()
     }
 
-    pub(crate) fn without_lines(&self, out: &[usize]) -> Self {
-        let kept = self.lines.iter().enumerate().filter(|(position, _)| !out.contains(position));
+    pub(crate) fn without_lines(&self, removed: &[usize]) -> Self {
+        let kept = self.lines.iter().enumerate().filter(|(position, _)| !removed.contains(position));
         Self { lines: kept.map(|(_, line)| line.clone()).collect() }
     }
 
@@ -73,11 +73,11 @@ impl Draft {
         self.lines.len()
     }
 
-    /// A copy without the words in the range `out` of a line. If only the directive's name remains, the line is
+    /// A copy without the words in the range `removed` of a line. If only the directive's name remains, the line is
     /// removed.
-    pub(super) fn without_words(&self, line: usize, out: Range<usize>) -> Self {
+    pub(super) fn without_words(&self, line: usize, removed: Range<usize>) -> Self {
         let mut words = self.words(line);
-        words.drain(out);
+        words.drain(removed);
         if words.len() <= 1 { self.without_lines(&[line]) } else { self.with_line(line, words.join(" ")) }
     }
 
@@ -96,10 +96,10 @@ impl Draft {
     /// A copy with `key=value` set in the line of `directive`. The line is added if it is missing.
     pub(super) fn with_setting(&self, directive: &str, key: &str, value: &str) -> Self {
         let setting = format!("{key}={value}");
-        let begin = format!("{directive} ");
-        let Some(line) = self.lines.iter().position(|line| line.starts_with(&begin)) else {
+        let prefix = format!("{directive} ");
+        let Some(line) = self.lines.iter().position(|line| line.starts_with(&prefix)) else {
             let mut lines = self.lines.clone();
-            lines.insert(HEAD, begin + &setting);
+            lines.insert(HEADER_LINES, prefix + &setting);
             return Self { lines };
         };
         let key = format!("{key}=");
@@ -121,7 +121,7 @@ impl Draft {
     /// that refer to the removed one are dropped.
     pub(super) fn without_name(&self, kind: char, removed: u8) -> Self {
         let lines = self.lines.iter().enumerate().filter_map(|(position, line)| match position {
-            0..HEAD => Some(line.clone()),
+            0..HEADER_LINES => Some(line.clone()),
             _ => line_without(line, kind, removed),
         });
         Self { lines: lines.collect() }
@@ -131,11 +131,11 @@ impl Draft {
 fn line_without(line: &str, kind: char, removed: u8) -> Option<String> {
     let mut words: Vec<String> = Vec::new();
     for word in line.split(' ') {
-        match renamed(word, kind, removed) {
+        match renumbered(word, kind, removed) {
             Some(word) => words.push(word),
             // Lists keep their other entries.
             None if word.starts_with("core=") => {
-                let rest = word["core=".len()..].split(',').filter_map(|name| renamed(name, kind, removed));
+                let rest = word["core=".len()..].split(',').filter_map(|name| renumbered(name, kind, removed));
                 words.push(format!("core={}", rest.collect::<Vec<_>>().join(",")));
             }
             None if line.contains(" partition ") || line.starts_with("clocks ") => {}
@@ -145,10 +145,10 @@ fn line_without(line: &str, kind: char, removed: u8) -> Option<String> {
         }
     }
     let text = words.join(" ");
-    let groups = line.contains(" partition ");
-    let empty = groups && (text.contains("| |") || text.contains("partition |") || text.ends_with('|'));
-    let linkless = is_link_list(line) && !text.contains('>');
-    (!empty && !linkless && words.len() > 1).then_some(text)
+    let is_partition = line.contains(" partition ");
+    let has_empty_group = is_partition && (text.contains("| |") || text.contains("partition |") || text.ends_with('|'));
+    let has_no_links = is_link_list(line) && !text.contains('>');
+    (!has_empty_group && !has_no_links && words.len() > 1).then_some(text)
 }
 
 /// Whether a line cuts or clogs a list of links.
@@ -156,8 +156,8 @@ fn is_link_list(line: &str) -> bool {
     line.contains(" cut ") || line.contains(" clog ")
 }
 
-/// A word with renumbered names; `None` if it names the removed member or client.
-fn renamed(word: &str, kind: char, removed: u8) -> Option<String> {
+/// A word with renumbered names; `None` if it refers to the removed member or client.
+fn renumbered(word: &str, kind: char, removed: u8) -> Option<String> {
     let mut text = String::new();
     let mut rest = word;
     while let Some(at) = rest.find(kind) {
@@ -181,7 +181,7 @@ fn renamed(word: &str, kind: char, removed: u8) -> Option<String> {
 /// Simpler values for a word, simplest first: a range becomes a single value, a time or a number loses digits.
 pub(super) fn rounder_values(word: &str) -> Vec<String> {
     let (key, value) = word.split_once('=').map_or(("", word), |(key, value)| (key, value));
-    let lead = if key.is_empty() { String::new() } else { format!("{key}=") };
+    let prefix = if key.is_empty() { String::new() } else { format!("{key}=") };
     let mut found = Vec::new();
     if let Some((low, high)) = value.split_once("..") {
         found.extend([low, high].iter().flat_map(|end| round(end)).chain([low.to_string(), high.to_string()]));
@@ -192,27 +192,27 @@ pub(super) fn rounder_values(word: &str) -> Vec<String> {
         found.extend(round(value));
     }
     found.retain(|new| new != value);
-    found.into_iter().map(|value| lead.clone() + &value).collect()
+    found.into_iter().map(|value| prefix.clone() + &value).collect()
 }
 
 /// A time or a number rounded to one significant digit, then to two.
 fn round(text: &str) -> Vec<String> {
     if let Ok(span) = crate::scenario::parse::span(text) {
-        return digits(span.0).map(|nanos| Span(nanos).to_string()).collect();
+        return roundings(span.0).map(|nanos| Span(nanos).to_string()).collect();
     }
     match text.parse::<u64>() {
-        Ok(number) if number > 9 => digits(number).map(|number| number.to_string()).collect(),
+        Ok(number) if number > 9 => roundings(number).map(|number| number.to_string()).collect(),
         _ => Vec::new(),
     }
 }
 
-fn digits(number: u64) -> impl Iterator<Item = u64> {
+fn roundings(number: u64) -> impl Iterator<Item = u64> {
     let magnitude = number.max(1).ilog10();
-    let to = move |digits: u32| {
+    let keep_digits = move |digits: u32| {
         let unit = 10u64.pow((magnitude + 1).saturating_sub(digits));
         number / unit * unit
     };
-    [to(1), to(2)].into_iter().filter(move |rounded| *rounded != number && *rounded > 0)
+    [keep_digits(1), keep_digits(2)].into_iter().filter(move |rounded| *rounded != number && *rounded > 0)
 }
 
 #[cfg(test)]

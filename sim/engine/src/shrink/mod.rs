@@ -124,14 +124,14 @@ struct Shrinker<'r> {
 }
 
 impl Shrinker<'_> {
-    /// Runs a draft, and makes it the best one if it fails in the same way. Returns whether it does.
+    /// Runs a draft, and makes it the best one if it fails in the same way. Returns whether it failed that way.
     fn attempt(&mut self, draft: &Draft) -> bool {
         let found = self.fails(draft);
-        let better = found.is_some();
+        let still_fails = found.is_some();
         if let Some(found) = found {
             self.best = found;
         }
-        better
+        still_fails
     }
 
     /// Runs a draft. Returns it if it fails in the same way.

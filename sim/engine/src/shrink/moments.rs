@@ -8,7 +8,7 @@ use iosdb_core::Span;
 
 /// The number of preceding events that are candidates for a trigger.
 const CANDIDATES_MAX: usize = 6;
-/// If a trigger's `nth` would exceed this value, the trigger names an index instead, which is easier to read.
+/// If a trigger's `nth` would exceed this value, the trigger filters by index instead, which is easier to read.
 const NTH_MAX: u32 = 3;
 
 /// Alternatives for a plan line that has a fixed time. Each alternative waits instead for an event shortly before that
@@ -23,14 +23,14 @@ pub(super) fn lines(scenario: &Scenario, position: usize, moments: &[Moment]) ->
         Some(Target::Node(node)) => Some(node),
         _ => None,
     };
-    let before = moments.partition_point(|moment| moment.time <= *time);
-    let about = |moment: &&Moment| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
-    let last: Vec<&Moment> = moments[..before].iter().rev().filter(about).take(CANDIDATES_MAX).collect();
+    let preceding = moments.partition_point(|moment| moment.time <= *time);
+    let is_relevant = |moment: &&Moment| node.is_none_or(|node| node == moment.event.node) && is_distinctive(moment);
+    let candidates: Vec<&Moment> = moments[..preceding].iter().rev().filter(is_relevant).take(CANDIDATES_MAX).collect();
     let line = |moment: &&Moment| {
-        let trigger = trigger(moment, &moments[..before], node.map_or(NodeSelector::Any, NodeSelector::Node));
+        let trigger = trigger(moment, &moments[..preceding], node.map_or(NodeSelector::Any, NodeSelector::Node));
         Line { condition: Condition::Event(trigger), action: action.clone() }
     };
-    last.iter().map(line).collect()
+    candidates.iter().map(line).collect()
 }
 
 /// Whether an event makes a good trigger. Outputs, writes, syncs, heartbeats and client messages do not, because they
@@ -60,7 +60,7 @@ fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
         before: false,
         delay: Span::ZERO,
     };
-    let narrow = Trigger { index: this.index.map(|index| index.0), peer: this.peer, ..plain.clone() };
+    let filtered = Trigger { index: this.index.map(|index| index.0), peer: this.peer, ..plain.clone() };
     let count = |trigger: &Trigger| {
         let matching = |other: &&Moment| {
             let that = &other.event;
@@ -73,5 +73,5 @@ fn trigger(moment: &Moment, moments: &[Moment], who: NodeSelector) -> Trigger {
         moments.iter().filter(matching).count() as u32
     };
     let nth = count(&plain);
-    if nth <= NTH_MAX { Trigger { nth, ..plain } } else { Trigger { nth: count(&narrow).max(1), ..narrow } }
+    if nth <= NTH_MAX { Trigger { nth, ..plain } } else { Trigger { nth: count(&filtered).max(1), ..filtered } }
 }

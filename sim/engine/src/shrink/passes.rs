@@ -1,4 +1,4 @@
-//! The shrinking passes, in order of decreasing gain.
+//! The shrinking passes, the most effective first.
 //!
 //! 1. End the run at the failure, and remove lines that never acted.
 //! 2. Try new tiny runs: a few members, clients and operations, with other seeds. A failure found at random is often
@@ -16,22 +16,22 @@ use crate::{
 use iosdb_core::{QuorumSpec, Span};
 
 /// Maximum number of new tiny runs.
-const TINY_RUNS: u64 = 200;
+const TINY_RUNS_MAX: u64 = 200;
 /// After this many tiny runs have failed, the smallest of them is used.
 const TINY_FAILURES_MAX: usize = 5;
 /// Maximum length of a tiny run.
-const TINY_RUN: Span = Span::secs(1);
+const TINY_RUN_LENGTH_MAX: Span = Span::secs(1);
 /// Numbers of operations to try, in ascending order.
-const OPERATIONS: [u32; 8] = [1, 2, 3, 5, 8, 12, 20, 40];
+const OPERATION_COUNTS: [u32; 8] = [1, 2, 3, 5, 8, 12, 20, 40];
 /// Maximum number of repetitions of step 3.
-const ROUNDS: usize = 6;
+const ROUNDS_MAX: usize = 6;
 
 impl Shrinker<'_> {
     pub(super) fn all_passes(&mut self) {
         self.end_at_the_failure();
         self.drop_unused_lines();
         self.try_tiny_runs();
-        for _ in 0..ROUNDS {
+        for _ in 0..ROUNDS_MAX {
             let before = self.best.draft.size();
             self.drop_lines();
             self.drop_parts();
@@ -61,7 +61,7 @@ impl Shrinker<'_> {
             self.attempt(&Draft::of(&scenario));
             return;
         }
-        // A violation found at the end may also show in a shorter run. The time limit of the liveness phase stays
+        // A violation found at the end may also appear in a shorter run. The time limit of the liveness phase stays
         // unchanged, because with too short a limit every run would fail.
         for eighths in [1, 2, 4, 6] {
             let mut scenario = self.best.scenario.clone();
@@ -79,10 +79,10 @@ impl Shrinker<'_> {
     /// Removes lines that never acted, because they explain nothing.
     fn drop_unused_lines(&mut self) {
         let Best { scenario, outcome, .. } = &self.best;
-        let idle = |fired: &[bool]| {
+        let unused = |fired: &[bool]| {
             fired.iter().enumerate().filter(|(_, fired)| !**fired).map(|(position, _)| position).collect()
         };
-        let (lines, overrides): (Vec<usize>, Vec<usize>) = (idle(&outcome.fired), idle(&outcome.used));
+        let (lines, overrides): (Vec<usize>, Vec<usize>) = (unused(&outcome.fired), unused(&outcome.used));
         let mut reduced = scenario.clone();
         remove(&mut reduced.plan, &lines);
         remove(&mut reduced.overrides, &overrides);
@@ -92,7 +92,7 @@ impl Shrinker<'_> {
     /// Tries other seeds, with scenarios so small that most of them fit on a screen.
     fn try_tiny_runs(&mut self) {
         let mut found: Vec<Best> = Vec::new();
-        for number in 0..TINY_RUNS {
+        for number in 0..TINY_RUNS_MAX {
             let draft = tiny(&self.best.scenario, number).filter(|draft| draft.size() < self.best.draft.size());
             found.extend(draft.and_then(|draft| self.fails(&draft)));
             if found.len() >= TINY_FAILURES_MAX || self.left == 0 {
@@ -134,7 +134,7 @@ impl Shrinker<'_> {
                 let words = self.best.draft.words(line);
                 let part = match words.get(word) {
                     Some(link) if link.contains('>') => word..word + 1,
-                    Some(again) if again.starts_with("times=") => word..words.len(),
+                    Some(times) if times.starts_with("times=") => word..words.len(),
                     Some(gap) if gap.starts_with("gap=") => word..word + 1,
                     _ => continue,
                 };
@@ -150,8 +150,8 @@ impl Shrinker<'_> {
         let mut member = self.best.scenario.cluster.nodes;
         while member > 0 && self.best.scenario.cluster.nodes > 3 {
             member -= 1;
-            let left = (self.best.scenario.cluster.nodes - 1).to_string();
-            let draft = self.best.draft.without_name('n', member).with_setting("cluster", "nodes", &left);
+            let remaining = (self.best.scenario.cluster.nodes - 1).to_string();
+            let draft = self.best.draft.without_name('n', member).with_setting("cluster", "nodes", &remaining);
             // Some quorum systems are tied to a cluster size.
             if !self.attempt(&draft) {
                 self.attempt(&draft.with_setting("cluster", "quorum", "majority"));
@@ -166,14 +166,15 @@ impl Shrinker<'_> {
         let mut client = self.best.scenario.cluster.clients;
         while client > 0 {
             client -= 1;
-            let left = self.best.scenario.cluster.clients - 1;
-            let draft = self.best.draft.without_name('c', client).with_setting("cluster", "clients", &left.to_string());
+            let remaining = self.best.scenario.cluster.clients - 1;
+            let draft =
+                self.best.draft.without_name('c', client).with_setting("cluster", "clients", &remaining.to_string());
             self.attempt(&draft);
         }
     }
 
     fn drop_operations(&mut self) {
-        for ops in OPERATIONS {
+        for ops in OPERATION_COUNTS {
             if ops < self.best.scenario.workload.ops
                 && self.attempt(&self.best.draft.with_setting("workload", "ops", &ops.to_string()))
             {
@@ -272,8 +273,8 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
 
 /// A new run with at most three members, two clients and ten operations. Every second run keeps the cluster's settings,
 /// in case one of them causes the failure.
-pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
-    let checks_liveness = of.expect == Expect::Violation(Oracle::Liveness);
+pub(super) fn tiny(original: &Scenario, number: u64) -> Option<Draft> {
+    let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
     let fresh = generate(Profile::Swarm, number);
     let mut draft = Draft::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
@@ -288,7 +289,7 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
     let quorum = if nodes < fresh.cluster.nodes { QuorumSpec::Majority } else { fresh.cluster.quorum };
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
-        scenario.cluster = Cluster { nodes, clients, quorum, ..of.cluster.clone() };
+        scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
         if scenario.cluster.history_bytes < Cluster::default().history_bytes {
             // Lockers and bank clients need the whole history.
             (scenario.workload.lockers, scenario.workload.bank_clients) = (0, 0);
@@ -298,9 +299,9 @@ pub(super) fn tiny(of: &Scenario, number: u64) -> Option<Draft> {
         }
     }
     scenario.workload.ops = scenario.workload.ops.min(10);
-    let run = scenario.run.min(TINY_RUN);
+    let run = scenario.run.min(TINY_RUN_LENGTH_MAX);
     end_at(&mut scenario, run);
-    scenario.expect = of.expect.clone();
+    scenario.expect = original.expect.clone();
     if !checks_liveness {
         scenario.liveness = Liveness::Off;
     }

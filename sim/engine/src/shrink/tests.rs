@@ -47,8 +47,8 @@ fn irrelevant_lines_are_removed() {
     let mut world = FakeRunner(|scenario| {
         let cut = scenario.plan.iter().any(|line| matches!(line.action, Action::Cut(_)));
         let crash = scenario.plan.iter().any(|line| matches!(line.action, Action::CrashAll(_)));
-        let narrow = scenario.cluster.window <= 4;
-        (cut && crash && narrow).then(|| violation(Oracle::Window, "n1 went beyond 17")).flatten()
+        let small_window = scenario.cluster.window <= 4;
+        (cut && crash && small_window).then(|| violation(Oracle::Window, "n1 went beyond 17")).flatten()
     });
     let before = read(
         "cluster nodes=5 window=3 clients=4 thrifty=on\nseed 77\nnetwork drop=4321\nclocks n1=7\nworkload ops=90\n\
@@ -123,11 +123,11 @@ fn a_real_run_shrinks_to_a_file_that_fails_in_the_same_way() {
     let mut world = World::default();
     let shrunk = shrink(&before, 1_000_000, &mut world).unwrap();
     assert!(shrunk.sizes.1.lines <= 7, "{}", shrunk.scenario);
-    let again: Scenario = shrunk.scenario.with_story(&shrunk.story("a test")).parse().unwrap();
-    assert_eq!(again, shrunk.scenario);
-    assert_eq!(world.run(&again).violation, Some(shrunk.violation));
-    let twice = shrink(&before, 1_000_000, &mut World::default()).unwrap();
-    assert_eq!(twice.scenario, again, "shrinking is as repeatable as running");
+    let reparsed: Scenario = shrunk.scenario.with_story(&shrunk.story("a test")).parse().unwrap();
+    assert_eq!(reparsed, shrunk.scenario);
+    assert_eq!(world.run(&reparsed).violation, Some(shrunk.violation));
+    let repeated = shrink(&before, 1_000_000, &mut World::default()).unwrap();
+    assert_eq!(repeated.scenario, reparsed, "shrinking is deterministic");
 }
 
 #[test]
@@ -141,20 +141,20 @@ fn time_is_replaced_by_preceding_event() {
     assert!(lines[0].starts_with("when n0 ") && lines[0].ends_with(" crash n0 process"), "{lines:?}");
     let replaced: Scenario = scenario.to_string().replace("at 700ms crash n0 process", &lines[0]).parse().unwrap();
     let outcome = world.run(&replaced);
-    assert_eq!(outcome.fired, [true; 3], "the event comes to pass again");
+    assert_eq!(outcome.fired, [true; 3], "the triggering event occurs again");
 }
 
 #[test]
 fn fresh_tiny_runs_are_tiny_and_legal() {
-    let of = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Swarm, 3) };
-    let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny(&of, number)).collect();
+    let original = Scenario { expect: Expect::Violation(Oracle::Commit), ..generate(Profile::Swarm, 3) };
+    let drafts: Vec<Draft> = (0..100).filter_map(|number| passes::tiny(&original, number)).collect();
     assert!(drafts.len() > 70, "{} of 100", drafts.len());
-    for scenario in drafts.iter().map(|draft| draft.read().expect("it has been checked")) {
+    for scenario in drafts.iter().map(|draft| draft.read().expect("tiny drafts are valid")) {
         let Scenario { cluster, workload, run, expect, .. } = &scenario;
         assert!(
             cluster.nodes <= 3 && cluster.clients <= 2 && workload.ops <= 10 && run.0 <= 1_000_000_000,
             "{scenario}"
         );
-        assert_eq!((expect, &scenario.liveness), (&of.expect, &Liveness::Off));
+        assert_eq!((expect, &scenario.liveness), (&original.expect, &Liveness::Off));
     }
 }

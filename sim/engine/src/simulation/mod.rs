@@ -60,8 +60,8 @@ pub struct Broken {
 /// violation too, so assert the invariants of your state in the service. [`Simulation::model`] also checks the replies
 /// of your service.
 ///
-/// Your service must be deterministic, which is checked as well: no clock, no random numbers, and no `HashMap` whose
-/// iteration order is observable.
+/// Your service must be deterministic: no clock, no random numbers, and no `HashMap` whose iteration order is
+/// observable. The simulator checks this too.
 #[derive(Clone)]
 pub struct Simulation {
     subject: Arc<ServiceUnderTest>,
@@ -137,18 +137,18 @@ impl Simulation {
         cluster.session_ttl = TIME_MAX;
         let program = self.program()?;
         let limits = Limits { states: millions * 1_000_000, time: None, jobs: jobs() };
-        let mut all = Exploration::default();
+        let mut exploration = Exploration::default();
         for setup in Setup::all(&cluster, &program, bounds) {
             let Explored { report, verdict } = explore::explore(&setup, limits)?;
-            all.states += report.states;
-            all.left += report.left;
+            exploration.states += report.states;
+            exploration.left += report.left;
             if let Verdict::Broken((oracle, text), trail) = verdict {
                 let page = diagram::diagram_of_steps(&program, "steps", &trail.to_string(), &trail, Window::default())?;
-                all.broken = Some(Broken { oracle, text, trail, diagram: diagram::html(&page) });
+                exploration.broken = Some(Broken { oracle, text, trail, diagram: diagram::html(&page) });
                 break;
             }
         }
-        Ok(all)
+        Ok(exploration)
     }
 
     /// The program for an exploration: the service and the first random writes, one for each index.

@@ -134,7 +134,7 @@ fn exploration_completes_or_finds_shortest_counterexample() {
 fn replies_are_checked_against_the_model_in_log_order() {
     let subject = simulation(None).subject;
     // Each call is (operation number, request, start, end, total that the client received).
-    let checked = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
+    let check = |calls: &[(u32, u8, u64, u64, u64)], executed: &[usize]| {
         let replies: Vec<[u8; 8]> = calls.iter().map(|call| call.4.to_le_bytes()).collect();
         let requests: Vec<[u8; 1]> = calls.iter().map(|call| [call.1]).collect();
         let call = |position: usize| {
@@ -146,15 +146,15 @@ fn replies_are_checked_against_the_model_in_log_order() {
         subject.check(&calls, executed)
     };
     let (one, two) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
-    assert_eq!(checked(&[one, two], &[0, 1]), Ok(()));
-    assert!(checked(&[one, two], &[1, 0]).unwrap_err().contains("the model says"));
-    assert!(checked(&[one, two], &[0]).unwrap_err().contains("never took effect"));
-    assert!(checked(&[one, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
+    assert_eq!(check(&[one, two], &[0, 1]), Ok(()));
+    assert!(check(&[one, two], &[1, 0]).unwrap_err().contains("the model says"));
+    assert!(check(&[one, two], &[0]).unwrap_err().contains("never took effect"));
+    assert!(check(&[one, (2, 2, 4, 5, 2)], &[1, 0]).unwrap_err().contains("took effect after"));
     // A read that is concurrent with the second write can see either state, but a later read must not see an older
     // state.
     let read = |number, began, ended, total| (number, b'?', began, ended, total);
     let late = (2, 2, 4, 20, 3);
-    assert_eq!(checked(&[one, late, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));
-    assert!(checked(&[one, late, read(3, 6, 7, 3), read(4, 8, 9, 1)], &[0, 1]).unwrap_err().contains("no state"));
-    assert!(checked(&[one, late, read(3, 6, 7, 0)], &[0, 1]).unwrap_err().contains("no state"));
+    assert_eq!(check(&[one, late, read(3, 6, 7, 1), read(4, 8, 9, 3)], &[0, 1]), Ok(()));
+    assert!(check(&[one, late, read(3, 6, 7, 3), read(4, 8, 9, 1)], &[0, 1]).unwrap_err().contains("no state"));
+    assert!(check(&[one, late, read(3, 6, 7, 0)], &[0, 1]).unwrap_err().contains("no state"));
 }

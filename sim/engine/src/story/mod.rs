@@ -56,11 +56,11 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
                 lines.len()
             );
     }
-    let same = (violation.oracle, violation.property());
+    let expected = (violation.oracle, violation.property());
     let mut fails_without = |line: usize| {
         let Some(without) = draft.without_lines(&[line]).read() else { return false };
         let violation = run_caught(&mut |scenario| world.run(scenario), &without).violation;
-        violation.is_some_and(|violation| (violation.oracle, violation.property()) == same)
+        violation.is_some_and(|violation| (violation.oracle, violation.property()) == expected)
     };
     let needed: Vec<usize> = lines.into_iter().filter(|line| !fails_without(*line)).collect();
     if needed.is_empty() {
@@ -88,8 +88,8 @@ fn timestamp(time: iosdb_core::Time) -> String {
 }
 
 /// Formats a count with its noun, as in `1 member` or `3 members`.
-fn counted(number: u64, what: &str) -> String {
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

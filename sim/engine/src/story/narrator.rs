@@ -17,14 +17,15 @@ use std::{
 
 /// If a run has at most this many operations, each one is described.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
-/// The number of recent events that are kept in case a violation follows. The next two constants say how many of them
-/// are then printed, and the maximum length of each line.
-const RECENT: usize = 4000;
+/// The number of recent events that are kept in case a violation follows.
+const RECENT_EVENTS_MAX: usize = 4000;
+/// The maximum number of recent events (steps) that are printed for a violation.
 const LAST_STEPS: usize = 16;
+/// The maximum length of a printed step.
 const STEP_WIDTH: usize = 160;
-/// If fewer steps than this concern the index that a violation names, the latest steps of the named members are
-/// printed, whatever their index.
-const FEW_STEPS: usize = 4;
+/// If fewer steps than this concern the index that a violation mentions, the latest steps of the members that it
+/// mentions are printed, whatever their index.
+const INDEX_STEPS_MIN: usize = 4;
 
 /// Listens to a run and collects the notable events.
 #[derive(Debug)]
@@ -94,27 +95,28 @@ impl Narrator {
     }
 
     fn remember(&mut self, time: Time, event: &TraceEvent) {
-        if self.recent.len() >= RECENT {
+        if self.recent.len() >= RECENT_EVENTS_MAX {
             self.recent.pop_front();
         }
         self.recent.push_back((time, event.to_string().trim().to_string()));
     }
 
-    /// Prints the latest events of the members that a violation names.
+    /// Prints the latest events of the members that a violation mentions.
     fn write_last_steps(&mut self, violation: &str) {
-        let words = |text: &str| -> Vec<String> {
+        let members_in = |text: &str| -> Vec<String> {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());
             names.filter(|word| is_member(word)).map(str::to_string).collect()
         };
-        let named = words(violation);
-        let about =
-            |(_, text): &&(Time, String)| named.is_empty() || words(text).iter().any(|name| named.contains(name));
+        let involved = members_in(violation);
+        let is_relevant = |(_, text): &&(Time, String)| {
+            involved.is_empty() || members_in(text).iter().any(|name| involved.contains(name))
+        };
         let index = index_in(violation);
-        let at = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index);
+        let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index);
         let mut last: Vec<&(Time, String)> =
-            self.recent.iter().rev().filter(about).filter(at).take(LAST_STEPS).collect();
-        if last.len() < FEW_STEPS {
-            last = self.recent.iter().rev().filter(about).take(LAST_STEPS).collect();
+            self.recent.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_STEPS).collect();
+        if last.len() < INDEX_STEPS_MIN {
+            last = self.recent.iter().rev().filter(is_relevant).take(LAST_STEPS).collect();
         }
         last.reverse();
         let mut text = String::from("\nThe last steps\n");
@@ -147,18 +149,18 @@ impl Narrator {
         if self.in_detail && !self.summary.chosen.is_empty() {
             let chosen = std::mem::take(&mut self.summary.chosen);
             let view = self.chosen_in.map(|view| format!(" in view {view}")).unwrap_or_default();
-            let durably = if chosen.len() == 1 { "it" } else { "each" };
-            let sentence = format!("({}{view}: a quorum holds {durably} durably)", indexes(&chosen));
+            let pronoun = if chosen.len() == 1 { "it" } else { "each" };
+            let sentence = format!("({}{view}: a quorum holds {pronoun} durably)", indexes(&chosen));
             writeln!(self.text, "{:>18}{sentence}", "").expect("writing to a string cannot fail");
         }
-        if let Some(sum) = std::mem::take(&mut self.summary).sum() {
-            writeln!(self.text, "{:>18}{sum}", "").expect("writing to a string cannot fail");
+        if let Some(line) = std::mem::take(&mut self.summary).into_line() {
+            writeln!(self.text, "{:>18}{line}", "").expect("writing to a string cannot fail");
         }
     }
 
     fn sentence(&mut self, event: &TraceEvent) -> Option<String> {
         match event {
-            TraceEvent::Noted { node, note } => self.note(*node, note),
+            TraceEvent::Noted { node, note } => self.describe_note(*node, note),
             TraceEvent::Chosen { view, index, .. } => {
                 self.summary.chosen.push(*index);
                 self.chosen_in = Some(*view);
@@ -182,12 +184,12 @@ impl Narrator {
             | TraceEvent::Ended { .. }
             | TraceEvent::ClientNoted { .. }
             | TraceEvent::Claim { .. }
-            | TraceEvent::ClientCrashed { .. } => self.client(event),
-            other => fault(other),
+            | TraceEvent::ClientCrashed { .. } => self.describe_client_event(event),
+            other => describe_fault(other),
         }
     }
 
-    fn note(&mut self, node: NodeId, note: &Note) -> Option<String> {
+    fn describe_note(&mut self, node: NodeId, note: &Note) -> Option<String> {
         Some(match note {
             Note::Candidate { view } => format!("{node} stands for view {view}."),
             Note::Leading { view, .. } => {
@@ -218,7 +220,7 @@ impl Narrator {
         })
     }
 
-    fn client(&mut self, event: &TraceEvent) -> Option<String> {
+    fn describe_client_event(&mut self, event: &TraceEvent) -> Option<String> {
         match event {
             TraceEvent::Begun { client, number, request, .. } if self.in_detail => {
                 return Some(format!("c{client} asks: {request} (c{client}.{number})."));
@@ -248,7 +250,7 @@ impl Narrator {
 }
 
 /// Describes a fault.
-fn fault(event: &TraceEvent) -> Option<String> {
+fn describe_fault(event: &TraceEvent) -> Option<String> {
     Some(match event {
         TraceEvent::Started { node, incarnation } => format!("{node} starts again (start number {incarnation})."),
         TraceEvent::Crashed { node, power: true } => format!("{node} loses power."),
@@ -307,7 +309,7 @@ fn step_down_reason(why: StepDown) -> &'static str {
     }
 }
 
-/// The log index that a violation names after "at" or "index".
+/// The log index that a violation mentions after "at" or "index".
 fn index_in(violation: &str) -> Option<&str> {
     let mut words = violation.split([' ', ';', ',']);
     words.by_ref().find(|word| *word == "at" || *word == "index")?;
@@ -337,9 +339,9 @@ fn routes(links: &[(Endpoint, Endpoint)]) -> String {
 }
 
 /// Formats the delays caused by message priorities, grouping links with the same delay.
-fn priority_delays(behind: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
+fn priority_delays(delays: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
     let mut by_delay: BTreeMap<Span, Vec<(Endpoint, Endpoint)>> = BTreeMap::new();
-    for (link, by) in behind {
+    for (link, by) in delays {
         by_delay.entry(*by).or_default().push(*link);
     }
     let parts: Vec<String> = by_delay.iter().map(|(by, links)| format!("{} by {by}", routes(links))).collect();
@@ -367,14 +369,14 @@ fn list(names: &[String]) -> String {
 
 impl Summary {
     /// A one-line summary; `None` if nothing happened.
-    fn sum(self) -> Option<String> {
+    fn into_line(self) -> Option<String> {
         let mut parts = Vec::new();
         let plural = |number: u64| if number == 1 { "" } else { "s" };
-        for (number, one) in
+        for (number, outcome) in
             [(self.answered, "answered"), (self.not_done, "not done"), (self.unknown, "of unknown outcome")]
         {
             if number > 0 {
-                parts.push(format!("{number} operation{} {one}", plural(number)));
+                parts.push(format!("{number} operation{} {outcome}", plural(number)));
             }
         }
         if !self.chosen.is_empty() {

@@ -11,7 +11,7 @@ fn assert_contains_in_order(story: &Story, sentences: &[&str]) {
     let mut rest = story.text.as_str();
     for sentence in sentences {
         let at =
-            rest.find(sentence).unwrap_or_else(|| panic!("\"{sentence}\" is not said, or not there:\n{}", story.text));
+            rest.find(sentence).unwrap_or_else(|| panic!("\"{sentence}\" is missing or out of order:\n{}", story.text));
         rest = &rest[at + sentence.len()..];
     }
 }

@@ -39,7 +39,7 @@ impl Random {
         self.choose.between(0, limit - 1, Stream::Request, &words)
     }
 
-    /// A random one of these items. Panics if `items` is empty.
+    /// Picks one of `items` at random. Panics if `items` is empty.
     pub fn pick<'i, T>(&mut self, items: &'i [T]) -> &'i T {
         &items[self.below(items.len() as u64) as usize]
     }

@@ -34,27 +34,27 @@ pub(crate) trait Model {
 }
 
 impl ServiceUnderTest {
-    /// Compares all replies with the model. `executed` has the positions in `calls` of the writes that took effect, in
-    /// log order.
+    /// Compares all replies with the model. `executed` lists the writes that took effect, in log order, as
+    /// positions in `calls`.
     pub fn check(&self, calls: &[Call], executed: &[usize]) -> Result<(), String> {
         check_order(calls, executed)?;
         let Some(model) = &self.model else { return Ok(()) };
         let mut model = model();
         let mut reads = Reads::new(calls, executed);
-        reads.answer(&*model, 0)?;
+        reads.match_state(&*model, 0)?;
         for (count, position) in (1..).zip(executed) {
             let call = &calls[*position];
             let expected = model.write(call.request);
             // A retried request can get the abridged form of its reply.
-            let brief = |reply: &[u8]| {
+            let is_abridged = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::abridge(&self.service, &expected, &mut brief);
                 reply == brief
             };
-            if let Some(reply) = call.reply.filter(|reply| *reply != expected && !brief(reply)) {
+            if let Some(reply) = call.reply.filter(|reply| *reply != expected && !is_abridged(reply)) {
                 return Err(format!("{call} got {}, and the model says {}", text(reply), text(&expected)));
             }
-            reads.answer(&*model, count)?;
+            reads.match_state(&*model, count)?;
         }
         Ok(())
     }
@@ -62,15 +62,15 @@ impl ServiceUnderTest {
 
 /// Checks that every answered write took effect and no refused write did, in an order consistent with real time.
 fn check_order(calls: &[Call], executed: &[usize]) -> Result<(), String> {
-    let mut latest: Option<&Call> = None;
+    let mut last_begun: Option<&Call> = None;
     for call in executed.iter().map(|position| &calls[*position]) {
         if call.is_refused {
             return Err(format!("{call} took effect, and its client learned that it never would"));
         }
-        if let Some(before) = latest.filter(|before| call.ended < before.began) {
+        if let Some(before) = last_begun.filter(|before| call.ended < before.began) {
             return Err(format!("{call} had ended before {before} began, and took effect after it"));
         }
-        latest = latest.into_iter().chain([call]).max_by_key(|call| call.began);
+        last_begun = last_begun.into_iter().chain([call]).max_by_key(|call| call.began);
     }
     let executed: BTreeSet<usize> = executed.iter().copied().collect();
     let is_lost =
@@ -106,16 +106,16 @@ impl<'a> Reads<'a> {
 
     /// Matches every open read that agrees with the state after `count` writes. Matching a read with the earliest
     /// possible state is best, because later reads must not see an older state than it did.
-    fn answer(&mut self, model: &dyn Model, count: usize) -> Result<(), String> {
+    fn match_state(&mut self, model: &dyn Model, count: usize) -> Result<(), String> {
         // The earliest end position among the reads that are deferred to a later state.
-        let mut ended = u64::MAX;
+        let mut earliest_end = u64::MAX;
         let mut error = None;
         self.open.retain(|read| {
             let Read { call, from, to } = *read;
             let expected = || model.read(call.request);
-            let fits = (from..=to).contains(&count) && call.began < ended && call.reply == Some(&expected());
+            let fits = (from..=to).contains(&count) && call.began < earliest_end && call.reply == Some(&expected());
             if !fits {
-                ended = ended.min(call.ended);
+                earliest_end = earliest_end.min(call.ended);
                 if count >= to && error.is_none() {
                     let (reply, last) = (text(call.reply.unwrap_or_default()), text(&expected()));
                     error = Some(format!("{call} got {reply}, as in no state during the read; the last says {last}"));

@@ -1,8 +1,8 @@
 //! The abstract state of a cluster: the protocol state without names, numbers and times. Guided generation uses it to
 //! recognise new situations.
 //!
-//! A member's *position* has three parts: whether the member runs; how the views that it leads and has promised rank
-//! among all current promises; and its acceptance at the first index that is not chosen. Two moments have the same
+//! A member's *position* has three parts: whether the member is running; the ranks, among all current promises, of the
+//! views that it leads and has promised; and its acceptance at the first unchosen index. Two moments have the same
 //! abstract state if a member in the same position takes the same kind of step, and the other members have the same
 //! positions, in any order. So a deposed leader that still runs is a new state, and so is a batch accepted in two views
 //! and chosen in none. The tenth request at a healthy leader is not a new state. The abstraction is coarse on purpose:
@@ -12,7 +12,7 @@ use super::{World, plan::ProtocolEvent, process::Process};
 use crate::{choice::mix, ghost::Ghost};
 use iosdb_core::View;
 
-/// All ranks from this one on count as equal. The highest view has rank 0.
+/// Ranks are capped at this value. The highest view has rank 0.
 const LAST_RANK: u64 = 2;
 /// Stands for the absence of a rank.
 const NONE: u64 = LAST_RANK + 1;
@@ -27,14 +27,14 @@ impl World {
         let mut promises: Vec<View> = self.processes.iter().map(|process| ghost.promised(process.id)).collect();
         promises.sort_unstable();
         promises.dedup();
-        let (own, mut others): (Vec<_>, Vec<_>) = self
+        let (stepping, mut others): (Vec<_>, Vec<_>) = self
             .processes
             .iter()
             .map(|process| (process.id == event.node, position(process, ghost, &promises)))
-            .partition(|(own, _)| *own);
+            .partition(|(is_stepping, _)| *is_stepping);
         others.sort_unstable();
         let step = mix(u64::from(event.kind.position()));
-        let positions = own.into_iter().chain(others).map(|(_, position)| position);
+        let positions = stepping.into_iter().chain(others).map(|(_, position)| position);
         Some(positions.fold(step, |state, position| mix(state.rotate_left(5) ^ position)))
     }
 }
@@ -45,13 +45,13 @@ fn position(process: &Process, ghost: &Ghost, promises: &[View]) -> u64 {
         let higher = promises.iter().rev().take_while(|other| **other > view).count() as u64;
         higher.min(LAST_RANK)
     };
-    let runs = match &process.node {
+    let run_state = match &process.node {
         None => 0,
         Some(_) if process.paused => 1,
         Some(_) if !process.is_running() => 2,
         Some(_) => 3,
     };
-    let held = ghost.accepted_last(process.id, ghost.chosen_prefix().next());
-    let parts = [process.leading.map_or(NONE, rank), rank(ghost.promised(process.id)), held.map_or(NONE, rank)];
-    parts.into_iter().fold(runs, |position, part| position << 2 | part)
+    let accepted = ghost.accepted_last(process.id, ghost.chosen_prefix().next());
+    let parts = [process.leading.map_or(NONE, rank), rank(ghost.promised(process.id)), accepted.map_or(NONE, rank)];
+    parts.into_iter().fold(run_state, |position, part| position << 2 | part)
 }

@@ -9,10 +9,10 @@
 //! | rule | within |
 //! | --- | --- |
 //! | a member leads, and a phase 2 quorum follows it | [`World::election_bound`] |
-//! | if the leader is in the set, the whole set follows it | the same |
-//! | then no member of the set refuses everything for lack of a leader, capacity or disk | the same |
+//! | if the leader is in the set, the whole set follows it | the same bound |
+//! | in that case, no member of the set keeps refusing for lack of a leader, capacity or disk | the same bound |
 //! | a member of the set answers every request | [`World::answer_bound`] |
-//! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both |
+//! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
 //!
 //! In addition, at all times a member that does not lead answers or refuses every request within
 //! [`World::answer_bound`], whatever happens to the others. Only a leader may wait for other members. A command may
@@ -50,8 +50,8 @@ pub(super) struct Availability {
     /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
     latest_epoch: Option<(Epoch, Configuration)>,
     nodes: usize,
-    /// For each ordered pair of members: when the latest disturbance of their link ends. The pair of a member with
-    /// itself holds the disturbance of that member.
+    /// For each ordered pair of members: when the latest disturbance of their link ends. The diagonal (a member
+    /// paired with itself) records the disturbances of the members themselves.
     disturbed: Vec<Time>,
     /// The last leader that a phase 2 quorum followed, and when that was observed.
     last_leader: (Option<NodeId>, Time),
@@ -81,18 +81,18 @@ struct Waiting {
     key: RequestKey,
     kind: Option<RequestKind>,
     since: Time,
-    /// The number of requests that waited in the whole cluster when this one arrived.
+    /// The number of requests that were waiting in the whole cluster when this one arrived.
     ahead: usize,
 }
 
-/// Refusals in a row, without a long pause between two of them.
+/// Consecutive refusals with no long pause between them.
 #[derive(Clone, Copy, Debug)]
 struct RefusalStreak {
     first: Time,
     last: Time,
 }
 
-/// The requests that need a leader.
+/// The kinds of request that need a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum RequestKind {
     Command,
@@ -266,7 +266,7 @@ impl World {
     /// may elect a member that lacks entries, and then a second such member. A lease that was granted to the last
     /// leader, or that a restarted member may have granted, delays the first attempt. If a new leader's first proposals
     /// are lost, the leader resends them a few at a time: for a window of 512, that takes longer than four attempts.
-    /// Late duplicates of a dead leader's heartbeats also add time, because they make it seem alive.
+    /// Late duplicates of a dead leader's heartbeats also add time, because they make that leader seem alive.
     fn election_bound(&self) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
@@ -293,9 +293,9 @@ impl World {
     /// How long a request may wait. The worst case is a quorum read at a follower: it waits for the current quorum
     /// round, its own round, the current read index request, and its own request. Each of the four times out after an
     /// election timeout, at the next retry. At a leader, each delegate in turn may time out. Requests may also queue.
-    /// The bound allows half an election timeout per window, and assumes one request per batch. The queue may have been
-    /// longer when a request arrived than it is now. Finally, the no-ops that end an epoch are all sent together: if
-    /// they are lost, requests wait until the last no-op is resent.
+    /// The bound allows half an election timeout per window of queued requests, at one request per batch. It uses the
+    /// longest queue seen now or at a waiting request's arrival. Finally, the no-ops that end an epoch are all sent
+    /// together: if they are lost, requests wait until the last no-op is resent.
     fn answer_bound(&self) -> Span {
         let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
         let requests = self.availability.members.iter().flat_map(|service| &service.waiting);
@@ -418,7 +418,7 @@ impl World {
         }
     }
 
-    /// Restarts the waiting time of a request while its client or member is paused. Drops requests whose connection the
+    /// Resets a request's waiting time while its client or member is paused. Drops requests whose connection the
     /// client has closed.
     fn postpone_answers(&mut self, position: usize, now: Time) {
         let process = &self.processes[position];

@@ -46,7 +46,7 @@ impl World {
         Some(ClientRequest::new(self.backup.tag(), Admin::Snapshot { above }))
     }
 
-    /// The operator sends its next request, unless the member is down or paused.
+    /// Sends the operator's next request, unless the member is down or paused.
     pub(super) fn ask_for_backup(&mut self, node: NodeId, request: ClientRequest) {
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && !process.paused {
@@ -75,7 +75,7 @@ impl World {
                 self.backup.stream.extend_from_slice(payload);
                 self.backup.blocks += 1;
             }
-            // The member could not read the block now.
+            // The member could not read the block this time, so it is requested again.
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
@@ -91,8 +91,8 @@ impl World {
         let stream = std::mem::take(&mut self.backup.stream);
         let configuration = self.config.as_ref().expect("set before any node starts").configuration.clone();
         let mut restorer = Restorer::begin_foreign(self.initial_state(&configuration));
-        let is_whole = restorer.take(&stream).is_ok() && restorer.finish(seal.index, seal.state_hash).is_ok();
-        if !is_whole {
+        let is_intact = restorer.take(&stream).is_ok() && restorer.finish(seal.index, seal.state_hash).is_ok();
+        if !is_intact {
             self.report_violation(Oracle::Application, format!("a backup of {node} at {} is damaged", seal.index));
         }
     }

@@ -26,7 +26,7 @@ const ACCOUNTS: &[u8] = b"account/";
 const PAIRS: &[u8] = b"pair/";
 /// The lowest operation id and lease id that bank clients use.
 const FIRST_ID: u64 = 1 << 60;
-/// The maximum number of requests of a client.
+/// The maximum number of requests per client.
 const REQUESTS_MAX: u64 = 40;
 
 /// Whether this is one of the keys that only bank clients change.
@@ -45,12 +45,12 @@ pub struct BankClient {
     lease: Option<LeaseId>,
 }
 
-/// The accounts, the pairs of keys and their leases after the recorded changes.
+/// The accounts, the pairs of keys and their leases, as of the recorded changes.
 #[derive(Debug, Default)]
 pub struct Ledger {
     accounts: BTreeMap<Vec<u8>, i64>,
     sum: i64,
-    /// The pairs with only one existing key.
+    /// The pairs of which only one key exists.
     incomplete_pairs: BTreeSet<Vec<u8>>,
     /// For each lease of a pair: one of its keys, and the log time at which the lease ends, once that is known.
     leases: BTreeMap<LeaseId, (Vec<u8>, Option<Time>)>,
@@ -75,17 +75,17 @@ impl Ledger {
         if self.sum != 0 {
             return Some(format!("the sum of all accounts is {}, so a request took effect in part", self.sum));
         }
-        let half = self.incomplete_pairs.first()?.escape_ascii();
-        Some(format!("of the keys {half}, which share a lease, only one exists"))
+        let pair = self.incomplete_pairs.first()?.escape_ascii();
+        Some(format!("of the keys {pair}, which share a lease, only one exists"))
     }
 
     /// Compares the leases with the state of the member that has executed the latest changes. Returns the violated
     /// rule, if any.
     fn lease_violation(&mut self, store: &Store, log_time: Time) -> Option<String> {
         let mut violation = None;
-        self.leases.retain(|lease, (key, known)| {
+        self.leases.retain(|lease, (key, known_end)| {
             let end = time_left(store, *lease).map(|left| log_time + left);
-            match (&known, end) {
+            match (&known_end, end) {
                 (Some(before), Some(end)) if *before != end => {
                     violation = Some(format!("the end of lease {lease} moves from {before} to {end}"));
                 }
@@ -97,7 +97,7 @@ impl Ledger {
                 }
                 _ => {}
             }
-            *known = end;
+            *known_end = end;
             end.is_some()
         });
         violation
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// The next request of a client.
+    /// Generates a client's next request.
     pub(super) fn transfer(&mut self, client_id: u8) -> Option<ClientInput> {
         if !matches!(self.phase, Phase::Safety) {
             return None;
@@ -144,7 +144,7 @@ impl World {
         let (now, latest) = (self.now(), self.change_log.latest());
         let client = &mut self.clients[usize::from(client_id)];
         let (number, choose) = (client.bank_client.begun, self.choose);
-        let draw = |low, high, what| choose.between(low, high, Stream::Transfer, &[u64::from(client_id), number, what]);
+        let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[u64::from(client_id), number, salt]);
         let [from, to] = [0, draw(1, 3, 0)].map(|by| format!("account/{}", (draw(0, 3, 1) + by) % 4).into_bytes());
         let by = draw(1, 100, 2) as i64;
         let withdraw = Operation::Increment { key: &from, by: -by };
@@ -166,8 +166,8 @@ impl World {
             }
             _ => {
                 // Stay within the recorded changes: a restored cluster has no revisions before its first change.
-                let back = (iosdb_checker::history::store::changes(latest) - 1).min(100);
-                let at = Revision(draw(latest.0 - back, latest.0, 5));
+                let max_lookback = (iosdb_checker::history::store::changes(latest) - 1).min(100);
+                let at = Revision(draw(latest.0 - max_lookback, latest.0, 5));
                 client.bank_client.at = Some(at);
                 let mut end = Vec::new();
                 encode(&[Operation::Range(Range { at, ..Range::new(Keys::with_prefix(ACCOUNTS, b"", &mut end)) })])
@@ -199,7 +199,7 @@ impl World {
         {
             self.outcome.checks.count(Oracle::Transaction);
             let reply = Reply::decode(reply);
-            let is_right = match &reply {
+            let is_correct = match &reply {
                 Ok(Reply::Outcomes(outcomes)) => match &outcomes[..] {
                     [store::OperationReply::Found(found)] => {
                         self.change_log.matches_at(at, ACCOUNTS, found.pairs.items())
@@ -208,7 +208,7 @@ impl World {
                 },
                 _ => false,
             };
-            if !is_right {
+            if !is_correct {
                 let text = format!("c{client_id} reads the accounts as they were at revision {at}, and gets {reply:?}");
                 self.report_violation(Oracle::Transaction, text);
             }
@@ -220,7 +220,7 @@ impl World {
         true
     }
 
-    /// Checks changes that this member is the first to execute. `events` consists of whole revisions.
+    /// Checks changes that this member is the first to execute. `events` contains only complete revisions.
     pub(super) fn check_ledger(&mut self, id: NodeId, events: &[u8]) {
         if self.scenario.workload.bank_clients == 0 {
             return;

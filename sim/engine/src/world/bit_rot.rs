@@ -18,7 +18,7 @@ use crate::{
 use iosdb_core::{DiskAction, FileId, NodeId, Timer, journal::Fact};
 
 impl World {
-    /// Damages durable bytes of a node's disk, as far as the rules allow. Returns whether anything was damaged.
+    /// Damages durable bytes of a node's disk, if the fault budget allows. Returns whether anything was damaged.
     pub(super) fn rot(&mut self, id: NodeId, part: RotPart, index: Option<u64>, damage: Damage) -> bool {
         let (record, file, (offset, length)) = match self.budget.choose(self.choose, id, part, index, damage) {
             RotTarget::Nothing => return false,
@@ -36,7 +36,8 @@ impl World {
                 (None, file, (SNAPSHOT_HEADER + position, SNAPSHOT_ROT.min(length - position.min(length))))
             }
         };
-        let (offset, length) = if damage == Damage::Unreadable { sectors(offset, length) } else { (offset, length) };
+        let (offset, length) =
+            if damage == Damage::Unreadable { align_to_sectors(offset, length) } else { (offset, length) };
         if !self.corrupt(id, part, file, (offset, length), damage) {
             return false;
         }
@@ -68,7 +69,7 @@ impl World {
         let mut bytes = disk.durable(file, offset, length as usize);
         let bits = |position: u64| choose.u64(Stream::Rot, &[u64::from(id.0), offset, length, position]);
         match damage {
-            Damage::Bit => flip(&mut bytes, bits(0)),
+            Damage::Bit => flip_bit(&mut bytes, bits(0)),
             Damage::Zero => bytes.fill(0),
             Damage::Whole => {
                 for (position, word) in bytes.chunks_mut(8).enumerate() {
@@ -94,7 +95,7 @@ impl World {
         disk.damage(file, offset, &bytes)
     }
 
-    /// Reports the facts in a completed operation to the ghost. Returns whether there were records among them.
+    /// Reports the facts in a completed operation to the ghost. Returns whether any of them is a log record.
     pub(super) fn made_durable(&mut self, id: NodeId, action: &DiskAction) -> bool {
         let now = self.now();
         match action {
@@ -126,10 +127,10 @@ impl World {
     /// waiting records and no other disk operation is pending.
     pub(super) fn observe_repair(&mut self, id: NodeId) {
         let process = &self.processes[usize::from(id.0)];
-        let waits = process.paused
+        let is_pending = process.paused
             || process.disk.in_flight().next().is_some()
             || matches!(process.due, Some((_, Timer::Turn)));
-        let Some(node) = process.node.as_ref().filter(|_| !waits) else { return };
+        let Some(node) = process.node.as_ref().filter(|_| !is_pending) else { return };
         let status = node.status();
         if status.unknown == 0 && !status.log_incomplete && status.applied == status.commit_index {
             self.budget.reported_complete(id);
@@ -138,12 +139,12 @@ impl World {
 }
 
 /// The range of whole sectors that contains these bytes.
-fn sectors(offset: u64, length: u64) -> (u64, u64) {
+fn align_to_sectors(offset: u64, length: u64) -> (u64, u64) {
     let from = offset / SECTOR * SECTOR;
     (from, (offset + length).next_multiple_of(SECTOR) - from)
 }
 
-fn flip(bytes: &mut [u8], bits: u64) {
+fn flip_bit(bytes: &mut [u8], bits: u64) {
     let bit = bits % (bytes.len() as u64 * 8).max(1);
     if let Some(byte) = bytes.get_mut((bit / 8) as usize) {
         *byte ^= 1 << (bit % 8);

@@ -40,15 +40,15 @@ impl World {
     }
 
     /// The time of day on the machine of a member. The clocks of different machines differ by as much as weeks, and
-    /// change with each restart. Each time is derived from a multiple of `RESTORE_GAP`; histories leave such multiples
-    /// out.
+    /// change with each restart. Each value is derived from a multiple of `RESTORE_GAP`; recorded histories omit
+    /// such multiples.
     pub(super) fn time_of_day(&self, id: NodeId) -> Input {
         let rng_key = [u64::from(id.0), 2, u64::from(self.processes[usize::from(id.0)].incarnation)];
-        let distances = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
-        Input::TimeOfDay { unix_ns: (distances * RESTORE_GAP + 1) * 1000 }
+        let gaps = self.choose.between(418_000, 419_000, Stream::DiskNonce, &rng_key);
+        Input::TimeOfDay { unix_ns: (gaps * RESTORE_GAP + 1) * 1000 }
     }
 
-    /// Tells the checks the number from which revisions and session ids continue. This happens when the first member
+    /// Tells the oracles the number from which revisions and session ids continue. This happens when the first member
     /// executes the entry that starts a restored cluster.
     pub(super) fn observe_start(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin

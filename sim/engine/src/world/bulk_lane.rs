@@ -1,7 +1,7 @@
 //! The bulk lane of a link with a finite bandwidth: the real [`Outbox`], the pieces into which it cuts messages, and
 //! their acknowledgements (*echoes*).
 //!
-//! A message enters the network with its last piece, and is then subject to the usual faults. Pieces and echoes are
+//! A message enters the network when its last piece is sent; the usual faults then apply. Pieces and echoes are
 //! never lost, because TCP retransmits them: they wait while their link is cut or their receiver does not read. A new
 //! connection has a new outbox, and everything in the old one is lost.
 
@@ -70,12 +70,12 @@ impl World {
         let (bytes, budget) = (message_bytes(&message) as usize, self.scenario.network.buffer);
         let is_connected = self.processes[usize::from(from.0)].links[usize::from(to.0)].is_some();
         let outbox = &mut self.lane((from, to)).outbox;
-        let held = outbox.queued() as u64;
-        if is_connected && held <= budget && outbox.push(Rc::new((key, message)), bytes) {
+        let queued = outbox.queued() as u64;
+        if is_connected && queued <= budget && outbox.push(Rc::new((key, message)), bytes) {
             return self.release_pieces((from, to));
         }
         if is_connected {
-            self.observe_overflow((from.0, to.0), held, budget);
+            self.observe_overflow((from.0, to.0), queued, budget);
         }
         self.availability.disturb_link(from, to, self.queue.now());
     }
@@ -84,23 +84,23 @@ impl World {
         let (now, connection) = (self.now(), self.lane(lane).connection);
         while let Some(piece) = self.lane(lane).outbox.next(now) {
             let (wants_ack, has_backlog) = (piece.wants_ack, piece.has_backlog);
-            let leaves = self.occupy((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
+            let departs_at = self.occupy((lane.0.0, lane.1.0), (piece.head().len() + piece.range.len()) as u64);
             if let Some(frame) = piece.frame.filter(|_| piece.is_last) {
                 let (key, message) = Rc::unwrap_or_clone(frame);
-                self.schedule_arrivals(Some(leaves), lane, key, message);
+                self.schedule_arrivals(Some(departs_at), lane, key, message);
             }
             if wants_ack || has_backlog {
                 self.send_signal(
-                    leaves,
+                    departs_at,
                     LaneSignal { lane, connection, kind: SignalKind::Piece { wants_ack, has_backlog } },
                 );
             }
         }
     }
 
-    fn send_signal(&mut self, leaves: Time, signal: LaneSignal) {
+    fn send_signal(&mut self, departs_at: Time, signal: LaneSignal) {
         let (from, to) = signal.link();
-        let at = leaves + self.network.notification_delay(from.0, to.0, leaves.0);
+        let at = departs_at + self.network.notification_delay(from.0, to.0, departs_at.0);
         self.queue.put(at, Class::Ready, Scheduled::LaneSignal(signal));
     }
 
@@ -121,8 +121,8 @@ impl World {
         let is_transferring = match signal.kind {
             SignalKind::Piece { wants_ack, has_backlog } => {
                 if wants_ack {
-                    let leaves = self.occupy((id.0, peer.0), PIECE_ACK.len() as u64);
-                    self.send_signal(leaves, LaneSignal { kind: SignalKind::Echo, ..signal });
+                    let departs_at = self.occupy((id.0, peer.0), PIECE_ACK.len() as u64);
+                    self.send_signal(departs_at, LaneSignal { kind: SignalKind::Echo, ..signal });
                 }
                 if has_backlog {
                     self.lane((id, peer)).outbox.peer_has_backlog(now);

@@ -39,8 +39,9 @@ pub(super) fn identify(mut input: Input) -> Input {
 fn wrong_caller(batch: &Batch) -> Option<String> {
     batch.calls().find_map(|(found, command)| {
         let Command::Request { session, sequence, .. } = command else { return None };
-        let sent = caller_of(session, sequence).borrowed();
-        (found != sent).then(|| format!("write {sequence} of session {session} with the caller {found}, not {sent}"))
+        let expected = caller_of(session, sequence).borrowed();
+        (found != expected)
+            .then(|| format!("write {sequence} of session {session} with the caller {found}, not {expected}"))
     })
 }
 
@@ -48,15 +49,15 @@ impl World {
     /// Checks the callers in the batches of a message. This suffices because the ghost checks by digest that members
     /// execute the same bytes.
     pub(super) fn check_callers(&mut self, from: NodeId, message: &PeerMessage) {
-        let wrong = match message {
+        let mismatch = match message {
             PeerMessage::Accept { batch, .. }
             | PeerMessage::Delegate { batch, .. }
             | PeerMessage::Forward { batch, .. } => wrong_caller(batch),
             PeerMessage::Entries { entries, .. } => entries.iter().find_map(|(_, batch)| wrong_caller(batch)),
             _ => None,
         };
-        if let Some(wrong) = wrong {
-            self.report_violation(Oracle::Encoding, format!("{from} sends {wrong}"));
+        if let Some(mismatch) = mismatch {
+            self.report_violation(Oracle::Encoding, format!("{from} sends {mismatch}"));
         }
     }
 }

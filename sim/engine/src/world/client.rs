@@ -79,7 +79,7 @@ impl Call {
     }
 }
 
-/// A connection between an incarnation of a client and one of a member.
+/// A connection between a client incarnation and a member incarnation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SimConnection {
     /// The client and its incarnation.
@@ -88,14 +88,13 @@ pub struct SimConnection {
     pub endpoint: usize,
     /// The member and its incarnation.
     pub node: (NodeId, IncarnationNumber),
-    /// Whether the member's end is known to be dead, so that the client has been or will be notified.
+    /// Whether the member's end is known to be dead, in which case the client has been or will be notified.
     pub broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
     pub closed: bool,
 }
 
-/// Details of an operation that its history entry lacks. The record and the entry have the same position in their
-/// lists.
+/// The details of an operation that are not in its history entry. A record has the same list position as its entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OperationRecord {
     pub client: u8,

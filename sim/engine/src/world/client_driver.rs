@@ -1,5 +1,5 @@
-//! The loop around a client and both ends of its connections: requests arrive, responses leave, connections open and
-//! break, and the history of operations is recorded.
+//! The driver of a client and of both ends of its connections: requests arrive, responses leave, connections open
+//! and break, and the history of operations is recorded.
 //!
 //! A connection is a stream to one incarnation of one member. Requests that the client sent before closing the
 //! connection still arrive, ahead of the close notification. Responses to a closed connection are dropped. A dead
@@ -148,9 +148,9 @@ impl World {
     /// Handles a request, or the notification that the client closed the connection, when it reaches the member's
     /// machine.
     fn on_client_message(&mut self, connection: ConnectionId, item: Scheduled) {
-        let (client, from) = self.ends(connection);
+        let (client, member_end) = self.ends(connection);
         let (node, incarnation) = self.connections[connection.0 as usize].node;
-        self.network.arrived(client, from);
+        self.network.arrived(client, member_end);
         let process = &self.processes[usize::from(node.0)];
         if process.is_running() && process.incarnation == incarnation {
             if self.connections[connection.0 as usize].closed {
@@ -213,14 +213,14 @@ impl World {
     /// Handles a client's connection attempt. A running member accepts it, and a running machine whose member is down
     /// refuses it. Otherwise the attempt gets no response.
     fn accept_connection(&mut self, client: (u8, IncarnationNumber), endpoint: usize, attempt: u32, node: NodeId) {
-        let end = self.scenario.cluster.nodes + client.0;
+        let client_end = self.scenario.cluster.nodes + client.0;
         if self.listener.is_some() {
             self.trace(TraceEvent::Called { client: client.0, node });
         }
         let node = self.machine_at(node);
         let process = &self.processes[usize::from(node.0)];
-        let silent = !process.is_running() && process.is_powered_off;
-        if silent || self.network.is_blocked(end, node.0) || self.network.is_blocked(node.0, end) {
+        let is_silent = !process.is_running() && process.is_powered_off;
+        if is_silent || self.network.is_blocked(client_end, node.0) || self.network.is_blocked(node.0, client_end) {
             // The client's machine retries, as TCP does, until the client cancels the attempt.
             let caller = &self.clients[usize::from(client.0)];
             let is_current = |call: &Call| call.is_connecting && call.attempt == attempt;
@@ -235,7 +235,7 @@ impl World {
             let node = (node, process.incarnation);
             self.connections.push(SimConnection { client, endpoint, node, broken: false, closed: false });
         }
-        let at = self.now() + self.network.notification_delay(node.0, end, u64::from(attempt));
+        let at = self.now() + self.network.notification_delay(node.0, client_end, u64::from(attempt));
         self.queue.put(at, Class::Ready, Scheduled::ConnectResult { client, endpoint, attempt, connection });
     }
 
@@ -262,9 +262,9 @@ impl World {
         for position in 0..self.connections.len() {
             let state = self.connections[position];
             if state.node == node && !state.broken {
-                let end = self.scenario.cluster.nodes + state.client.0;
-                if !self.network.is_blocked(node.0.0, end) {
-                    let delay = self.network.notification_delay(node.0.0, end, position as u64);
+                let client_end = self.scenario.cluster.nodes + state.client.0;
+                if !self.network.is_blocked(node.0.0, client_end) {
+                    let delay = self.network.notification_delay(node.0.0, client_end, position as u64);
                     self.break_connection(ConnectionId(position as u64), delay);
                 }
             }
@@ -340,9 +340,9 @@ impl World {
     pub(super) fn endpoint_of(&self, connection: ConnectionId) -> Option<EndpointId> {
         let state = self.connections[connection.0 as usize];
         let client = &self.clients[usize::from(state.client.0)];
-        let present =
+        let is_current =
             client.incarnation == state.client.1 && client.calls[state.endpoint].connection == Some(connection);
-        present.then_some(EndpointId(state.endpoint))
+        is_current.then_some(EndpointId(state.endpoint))
     }
 
     /// Runs one step of a client and performs its outputs.
@@ -391,8 +391,8 @@ impl World {
                 }
             }
             ClientOutput::Learned { endpoint, address } => {
-                let named = self.processes.iter().map(|process| process.id).find(|id| id.to_string() == address);
-                let node = named.expect("members say nothing untrue about members");
+                let member = self.processes.iter().map(|process| process.id).find(|id| id.to_string() == address);
+                let node = member.expect("members say nothing untrue about members");
                 assert_eq!(endpoint.0, client.members.len(), "nobody moves, so no address is learned twice");
                 client.members.push(node);
                 // Never shrink the list: an earlier incarnation of the client may still have a connection attempt in
@@ -421,8 +421,8 @@ impl World {
         if let ClientRequest { body: Body::Write { session, sequence, payload, .. }, .. } = &request {
             let client = self.connections[connection.0 as usize].client.0;
             let mut pending = self.clients[usize::from(client)].pending.iter();
-            let same = |position: &&usize| self.records[**position].request.as_ptr() == payload.as_ptr();
-            if let Some(position) = pending.find(same) {
+            let has_same_payload = |position: &&usize| self.records[**position].request.as_ptr() == payload.as_ptr();
+            if let Some(position) = pending.find(has_same_payload) {
                 self.records[*position].key = Some((*session, *sequence));
             }
         }
@@ -454,8 +454,8 @@ impl World {
         let mut item = item(message_id);
         let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
         self.check_request(bytes);
-        let leaves = self.departure(link, || bytes);
-        let mut arrivals = self.send_on_link(leaves, link, key);
+        let departs_at = self.departure(link, || bytes);
+        let mut arrivals = self.send_on_link(departs_at, link, key);
         match (&item, arrivals.damage) {
             (Scheduled::Request { request, .. }, Some(bits)) => {
                 self.check_damaged_frame(request, bits);
@@ -484,9 +484,9 @@ impl World {
     /// Makes a client begin an operation on the store now.
     pub(super) fn submit_operation(&mut self, client_id: u8, operation: Operation, origin: Origin) {
         let rng_key = [u64::from(client_id), u64::from(self.clients[usize::from(client_id)].begun) + 1, u64::MAX];
-        let logged = self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
+        let via_log = self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
         let execution_mode = match operation.mode {
-            ReadMode::Leader if !operation.is_read() || logged => ExecutionMode::Write,
+            ReadMode::Leader if !operation.is_read() || via_log => ExecutionMode::Write,
             mode => ExecutionMode::Read(mode),
         };
         self.outcome.marks.saw(&operation.mode);
@@ -521,7 +521,7 @@ impl World {
         let payload = request.clone();
         self.records.push(OperationRecord { client: client_id, number, execution_mode, request, key: None, origin });
         let deadline = match (origin, self.phase) {
-            // An operation of the liveness phase must succeed, so it has no deadline before the end of the phase.
+            // An operation of the liveness phase must succeed, so its deadline is the end of the phase.
             (Origin::Fresh, Phase::Liveness(bound)) => bound,
             _ => invoked + self.scenario.cluster.client_deadline,
         };
@@ -610,7 +610,7 @@ impl World {
         self.end_claims(client_id);
         let client = &mut self.clients[usize::from(client_id)];
         client.held.retain(|item| matches!(item, Scheduled::Begin { .. }));
-        let begin = mem::take(&mut client.held);
+        let held_begins = mem::take(&mut client.held);
         let pending = mem::take(&mut client.pending);
         self.disconnect_client(client_id, false);
         for position in pending {
@@ -626,7 +626,7 @@ impl World {
         self.begin_claims(client_id);
         self.begin_transfers(client_id);
         let now = self.now();
-        for item in begin {
+        for item in held_begins {
             self.queue.put(now, Class::Ready, item);
         }
         self.schedule_client(client_id);
@@ -637,12 +637,12 @@ impl World {
     pub(super) fn disconnect_client(&mut self, client_id: u8, notify: bool) {
         for endpoint in 0..self.clients[usize::from(client_id)].calls.len() {
             let call = &mut self.clients[usize::from(client_id)].calls[endpoint];
-            let open = call.is_connecting || call.connection.is_some();
+            let was_open = call.is_connecting || call.connection.is_some();
             call.is_connecting = false;
             if let Some(connection) = call.connection.take() {
                 self.close_connection(connection);
             }
-            if open && notify {
+            if was_open && notify {
                 self.step_client(client_id, ClientInput::Disconnected { endpoint: EndpointId(endpoint) });
             }
         }

@@ -23,14 +23,14 @@ pub struct Clock {
 impl Clock {
     /// A clock that reads about `local` at `now` and runs `skew` parts per million fast, or slow if negative.
     pub fn new(now: Time, local: Time, skew: i64) -> Self {
-        Self { since: now, local, rate: rate(skew), last_reading: local, jumped: false }
+        Self { since: now, local, rate: rate_from_skew(skew), last_reading: local, jumped: false }
     }
 
     /// Changes the rate. Later readings stay above earlier ones.
     pub fn set_skew(&mut self, now: Time, skew: i64) {
         self.local = self.at(now);
         self.since = now;
-        self.rate = rate(skew);
+        self.rate = rate_from_skew(skew);
     }
 
     /// Makes the machine's clock jump. Readings stay strictly increasing: after a jump backward each reading is one
@@ -103,7 +103,7 @@ fn saturate(span: u128) -> u64 {
     u64::try_from(span).unwrap_or(u64::MAX)
 }
 
-fn rate(skew: i64) -> u64 {
+fn rate_from_skew(skew: i64) -> u64 {
     let rate = MILLION as i64 + skew;
     assert!(rate > 0, "a clock's rate must be above zero, so its skew above -1000000 parts per million");
     rate as u64
@@ -154,10 +154,10 @@ mod tests {
     #[test]
     fn readings_increase_strictly() {
         let mut clock = Clock::new(Time::ZERO, Time(10), 0);
-        let last_reading: Vec<_> = [5, 5, 5, 6, 100].into_iter().map(|now| clock.read(Time(now)).0).collect();
-        assert_eq!(last_reading, [15, 16, 17, 18, 110]);
+        let readings: Vec<_> = [5, 5, 5, 6, 100].into_iter().map(|now| clock.read(Time(now)).0).collect();
+        assert_eq!(readings, [15, 16, 17, 18, 110]);
         clock.set_skew(Time(100), -500_000);
         assert_eq!(clock.read(Time(120)), Time(120));
-        assert_eq!(clock.when(Time(120), Time(120)), Time(120), "a time that was already shown is due at once");
+        assert_eq!(clock.when(Time(120), Time(120)), Time(120), "a time that was already read is due at once");
     }
 }

@@ -9,7 +9,7 @@ use iosdb_core::{
 };
 
 impl World {
-    /// Marks the situations that a node's trace event shows. Called before the consequences of the event are performed.
+    /// Marks the situations that a node's trace event reveals. Called before the event's consequences are performed.
     pub(super) fn mark_note(&mut self, id: NodeId, note: &Note) {
         match note {
             Note::Leading { recovered, .. } => self.mark_leader(id, *recovered),
@@ -41,16 +41,16 @@ impl World {
     }
 
     fn mark_leader(&mut self, id: NodeId, recovered: Index) {
-        let rival = |other: &Process| other.id != id && other.is_running() && other.leading.is_some();
-        sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(rival));
+        let is_rival = |other: &Process| other.id != id && other.is_running() && other.leading.is_some();
+        sometimes!(self.outcome, TwoLeaders, self.processes.iter().any(is_rival));
         let applied = self.applied(id);
         sometimes!(self.outcome, LeaderBehind, applied < self.ghost().chosen_prefix());
         sometimes!(self.outcome, LongRecovery, recovered > applied.next());
         if let Some(Lease { duration, .. }) = self.scenario.cluster.lease {
             let now = self.now();
             let is_silenced = |old: &Process| {
-                let lately = old.handed_over.is_some_and(|at| now < at + duration);
-                lately && old.id != id && (old.paused || self.network.is_blocked(id.0, old.id.0))
+                let handed_over_recently = old.handed_over.is_some_and(|at| now < at + duration);
+                handed_over_recently && old.id != id && (old.paused || self.network.is_blocked(id.0, old.id.0))
             };
             sometimes!(self.outcome, TransferFromSilenced, self.processes.iter().any(is_silenced));
         }
@@ -67,13 +67,13 @@ impl World {
     pub(super) fn mark_transfer_command(&mut self, id: NodeId, to: Option<NodeId>) {
         let Process { leading: Some(_), node: Some(node), .. } = &self.processes[usize::from(id.0)] else { return };
         let status = node.status();
-        let stores = |other: &&Process| {
-            let hears = !self.network.is_blocked(id.0, other.id.0) && !self.network.is_blocked(other.id.0, id.0);
-            other.is_running() && !other.paused && !other.impairment.blocked && (hears || other.id == id)
+        let can_accept = |other: &&Process| {
+            let is_connected = !self.network.is_blocked(id.0, other.id.0) && !self.network.is_blocked(other.id.0, id.0);
+            other.is_running() && !other.paused && !other.impairment.blocked && (is_connected || other.id == id)
         };
-        let able: NodeSet = self.processes.iter().filter(stores).map(|process| process.id).collect();
+        let acceptors: NodeSet = self.processes.iter().filter(can_accept).map(|process| process.id).collect();
         let configuration = node.configuration();
-        let is_stuck = status.last > status.commit_index && !configuration.quorums().has_phase2_quorum(able);
+        let is_stuck = status.last > status.commit_index && !configuration.quorums().has_phase2_quorum(acceptors);
         sometimes!(self.outcome, TransferWithoutQuorum, is_stuck);
         let successor = to.and_then(|to| self.processes[usize::from(to.0)].node.as_ref());
         sometimes!(self.outcome, TransferToStateless, successor.is_some_and(|node| has_lost_state(&node.status())));
@@ -94,9 +94,9 @@ impl World {
 
     /// Called just before a process dies.
     pub(super) fn mark_death(&mut self, id: NodeId) {
-        let early =
+        let is_leader_behind =
             self.processes[usize::from(id.0)].leading.is_some() && self.applied(id) < self.ghost().chosen_prefix();
-        sometimes!(self.outcome, LeaderDiesEarly, early);
+        sometimes!(self.outcome, LeaderDiesEarly, is_leader_behind);
         for (op, action) in self.processes[usize::from(id.0)].disk.in_flight() {
             let mark = match (action, action.file()) {
                 (DiskAction::Create { .. }, FileId::Segment(_)) if op == FIRST_SEGMENT_OP => Mark::DiesInOpening,
@@ -110,23 +110,23 @@ impl World {
             };
             self.outcome.marks.insert(mark);
         }
-        let others = self.processes.iter().any(|process| process.id != id && process.is_running());
-        sometimes!(self.outcome, NobodyRuns, !others && self.processes.len() > 1);
+        let others_run = self.processes.iter().any(|process| process.id != id && process.is_running());
+        sometimes!(self.outcome, NobodyRuns, !others_run && self.processes.len() > 1);
     }
 
     /// Called just before a paused node resumes.
     pub(super) fn mark_waking(&mut self, id: NodeId) {
         let view = self.processes[usize::from(id.0)].leading;
-        let higher = |other: &Process| other.is_running() && other.leading > view;
-        sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(higher));
+        let leads_higher_view = |other: &Process| other.is_running() && other.leading > view;
+        sometimes!(self.outcome, DeposedLeaderWakes, view.is_some() && self.processes.iter().any(leads_higher_view));
     }
 
     /// Called just before the stable members are healed.
     pub(super) fn mark_healing(&mut self) {
         let core = self.budget.core();
-        let outside =
+        let leads_outside_core =
             |process: &Process| process.is_running() && process.leading.is_some() && !core.contains(process.id);
-        sometimes!(self.outcome, LeaderOutsideCore, self.processes.iter().any(outside));
+        sometimes!(self.outcome, LeaderOutsideCore, self.processes.iter().any(leads_outside_core));
     }
 
     /// Called just before a fact becomes durable.
@@ -159,7 +159,7 @@ impl World {
     }
 }
 
-/// Whether a member waits for a snapshot that replaces the state it has lost.
+/// Whether a member is waiting for a snapshot to replace the state that it has lost.
 pub(super) fn has_lost_state(status: &Status) -> bool {
     status.applied == Index::ZERO && status.commit_index > Index::ZERO
 }

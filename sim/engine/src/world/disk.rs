@@ -1,7 +1,7 @@
 //! A simulated disk: durable bytes, page cache, and the effect of crashes on unsynced data.
 //!
 //! ```text
-//!  submit          in flight, one after the other for each file; the first of each file is *running*
+//!  submit          operations are queued per file; the first in each queue is *running*
 //!    complete      its writes, and all earlier writes to the same file, are durable
 //!    fail          its writes stay readable, no later sync writes them, a power loss decides their outcome
 //!    process crash writes made so far stay readable and *unsynced*; the others were never made
@@ -10,7 +10,7 @@
 //!
 //! A file consists of its durable bytes and, separately, its unsynced writes in order. A reader sees the unsynced
 //! writes applied over the durable bytes. A process crash makes nothing durable, so data that the next incarnation has
-//! merely read can still be lost in a later power loss. Directory entries are durable independently: a file whose
+//! merely read can still be lost in a later power loss. Directory entries become durable separately: a file whose
 //! creation was never completed may vanish, and one whose removal was never completed may come back. Completing any
 //! creation or removal syncs its directory.
 //!
@@ -149,7 +149,7 @@ impl SimDisk {
         self.perform(&PendingOp { op: OpId(0), nth: self.operations, incarnation: 0, action, latency: Span::ZERO });
     }
 
-    /// The number that the next operation gets.
+    /// The number that will be assigned to the next operation.
     pub fn next_operation(&self) -> u32 {
         self.operations + 1
     }
@@ -168,9 +168,9 @@ impl SimDisk {
     /// operation on the same file.
     pub fn submit(&mut self, op: OpId, incarnation: u32, action: DiskAction, latency: Span) -> bool {
         self.operations += 1;
-        let runs = !self.pending.iter().any(|operation| operation.action.file() == action.file());
+        let runs_now = !self.pending.iter().any(|operation| operation.action.file() == action.file());
         self.pending.push(PendingOp { op, nth: self.operations, incarnation, action, latency });
-        runs
+        runs_now
     }
 
     /// Completes an operation successfully: its writes are durable. Returns its action, and the id and latency of the
@@ -186,8 +186,8 @@ impl SimDisk {
     pub fn fail(&mut self, op: OpId) -> (DiskAction, Option<(OpId, Span)>) {
         let operation = self.take_pending(op);
         self.write_to_cache(&operation, usize::MAX);
-        let written = !matches!(operation.action, DiskAction::Read { .. });
-        if let Some(file) = self.find(operation.action.file()).filter(|_| written) {
+        let is_write = !matches!(operation.action, DiskAction::Read { .. });
+        if let Some(file) = self.find(operation.action.file()).filter(|_| is_write) {
             file.unsynced.iter_mut().for_each(|write| write.dropped = true);
         }
         let next = self.next_on(operation.action.file());
@@ -206,9 +206,9 @@ impl SimDisk {
             let steps = operation.steps();
             let unsynced =
                 UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
-            let made = progress(unsynced, steps).min(steps);
-            if made > 0 {
-                self.write_to_cache(operation, made);
+            let steps_done = progress(unsynced, steps).min(steps);
+            if steps_done > 0 {
+                self.write_to_cache(operation, steps_done);
             }
         }
     }
@@ -293,9 +293,9 @@ impl SimDisk {
         let (file, steps) = (operation.action.file(), operation.steps());
         let unsynced = UnsyncedWrite { nth: operation.nth, incarnation: operation.incarnation, file, offset: u64::MAX };
         // The last step is the one that found no space.
-        let made = progress(unsynced, steps.saturating_sub(1));
-        if made > 0 {
-            self.write_to_cache(&operation, made);
+        let steps_done = progress(unsynced, steps.saturating_sub(1));
+        if steps_done > 0 {
+            self.write_to_cache(&operation, steps_done);
         }
         let next = self.next_on(file);
         (operation.action, next)
@@ -351,13 +351,13 @@ impl SimDisk {
         }
     }
 
-    /// Performs the first `made` steps of an operation in the page cache only.
-    fn write_to_cache(&mut self, operation: &PendingOp, made: usize) {
+    /// Performs the first `steps_done` steps of an operation in the page cache only.
+    fn write_to_cache(&mut self, operation: &PendingOp, steps_done: usize) {
         let (nth, incarnation) = (operation.nth, operation.incarnation);
         match &operation.action {
             DiskAction::Create { file, size, head } => {
                 let file = self.put_file(*file, *size, DirEntry::Created { nth, incarnation });
-                if made > 1 {
+                if steps_done > 1 {
                     file.unsynced.push(CachedWrite {
                         nth,
                         incarnation,
@@ -369,7 +369,7 @@ impl SimDisk {
             }
             DiskAction::Reuse { file, old, head } => {
                 let file = self.reuse_file(*file, *old, DirEntry::Created { nth, incarnation });
-                if made > 1 {
+                if steps_done > 1 {
                     file.unsynced.push(CachedWrite {
                         nth,
                         incarnation,
@@ -382,7 +382,7 @@ impl SimDisk {
             }
             DiskAction::Write { file, writes } => {
                 let Some(file) = self.find(*file) else { return };
-                for (offset, bytes) in writes.iter().take(made) {
+                for (offset, bytes) in writes.iter().take(steps_done) {
                     let write = CachedWrite { nth, incarnation, offset: *offset, bytes: bytes.clone(), dropped: false };
                     file.unsynced.push(write);
                 }
@@ -430,11 +430,11 @@ impl SimDisk {
         self.files.retain(|file| file.id != id);
     }
 
-    /// Makes every entry of the directory that holds `of` durable.
-    fn sync_directory(&mut self, of: FileId) {
-        let same = |id: FileId| std::mem::discriminant(&id) == std::mem::discriminant(&of);
-        self.files.retain(|file| !(same(file.id) && matches!(file.entry, DirEntry::Removed { .. })));
-        for file in self.files.iter_mut().filter(|file| same(file.id)) {
+    /// Makes every entry of the directory that holds `file_id` durable.
+    fn sync_directory(&mut self, file_id: FileId) {
+        let in_same_directory = |id: FileId| std::mem::discriminant(&id) == std::mem::discriminant(&file_id);
+        self.files.retain(|file| !(in_same_directory(file.id) && matches!(file.entry, DirEntry::Removed { .. })));
+        for file in self.files.iter_mut().filter(|file| in_same_directory(file.id)) {
             file.entry = DirEntry::Durable;
         }
     }

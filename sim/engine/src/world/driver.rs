@@ -1,4 +1,4 @@
-//! The loop around a node: the next input, one step, its outputs one by one, and the next deadline.
+//! The loop around a node: takes an input, runs one step, performs its outputs, and schedules the next deadline.
 //!
 //! A line of the scenario's plan may stop the node between any two outputs; the remaining outputs are then never
 //! performed. A node's deadline occupies at most two items in the event queue: one for the end of the loop iteration
@@ -143,7 +143,7 @@ impl World {
             return;
         }
         if let Scheduled::Link { node, peer, up } = item {
-            return self.link(node.0, peer, up);
+            return self.report_link(node.0, peer, up);
         }
         let received = match &item {
             Scheduled::Deliver { from, message, .. } => {
@@ -189,7 +189,7 @@ impl World {
 
     /// Tells a node that a link has gone up or down. If a peer comes up with a new incarnation, the link to the old one
     /// goes down first.
-    fn link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
+    fn report_link(&mut self, node: NodeId, (peer, incarnation): (NodeId, IncarnationNumber), up: bool) {
         let current = &mut self.processes[usize::from(node.0)].links[usize::from(peer.0)];
         let before = *current;
         if up && before == Some(incarnation) || !up && before != Some(incarnation) {
@@ -214,11 +214,11 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         let Some(node) = &mut process.node else { return self.outputs = outputs };
         let incarnation = process.incarnation;
-        let local = process.clock.read(now);
+        let local_time = process.clock.read(now);
         if let Some(time_of_day) = time_of_day.filter(|_| node.origin().is_waiting()) {
-            node.step(local, time_of_day, &mut outputs);
+            node.step(local_time, time_of_day, &mut outputs);
         }
-        node.step(local, callers::identify(input), &mut outputs);
+        node.step(local_time, callers::identify(input), &mut outputs);
         let origin = node.origin();
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
@@ -226,18 +226,18 @@ impl World {
             self.record_changes(id);
         }
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
-        let mut left = outputs.len();
+        let mut outputs_left = outputs.len();
         for output in outputs.drain(..) {
             if !is_alive {
                 break;
             }
-            left -= 1;
+            outputs_left -= 1;
             is_alive = self.perform(id, incarnation, output) && self.is_alive(id, incarnation);
         }
-        if left > 0 {
+        if outputs_left > 0 {
             self.outcome.counters.count(Counter::CrashesMidStep);
             if self.listener.is_some() {
-                self.trace(TraceEvent::OutputsDropped { node: id, outputs: left });
+                self.trace(TraceEvent::OutputsDropped { node: id, outputs: outputs_left });
             }
         }
         outputs.clear();
@@ -283,9 +283,9 @@ impl World {
 
     /// Performs one output. Returns false if the node has stopped.
     pub(super) fn perform(&mut self, id: NodeId, incarnation: IncarnationNumber, output: Output) -> bool {
-        let plain = |kind| ProtocolEvent { kind, node: id, view: None, index: None, peer: None };
-        let broadcast = matches!(output, Output::Send { .. });
-        if !broadcast && !self.trigger(&plain(EventKind::Outputs), true) {
+        let event_of = |kind| ProtocolEvent { kind, node: id, view: None, index: None, peer: None };
+        let is_send = matches!(output, Output::Send { .. });
+        if !is_send && !self.trigger(&event_of(EventKind::Outputs), true) {
             return false;
         }
         let is_alive = match output {
@@ -306,7 +306,7 @@ impl World {
                 true
             }
             Output::Disk { op, action } => {
-                let writes = plain(EventKind::Writes);
+                let writes = event_of(EventKind::Writes);
                 self.trigger(&writes, true) && {
                     self.submit(id, incarnation, op, action);
                     self.trigger(&writes, false)
@@ -322,7 +322,7 @@ impl World {
                 false
             }
         };
-        is_alive && self.trigger(&plain(EventKind::Outputs), false)
+        is_alive && self.trigger(&event_of(EventKind::Outputs), false)
     }
 
     /// Sends a message to each receiver. A crash may occur between any two sends.
@@ -332,7 +332,7 @@ impl World {
         let Subject { kind, view, index } = Subject::of(&message);
         let outputs = ProtocolEvent { kind: EventKind::Outputs, node: id, view: None, index: None, peer: None };
         let Some(message) = self.round_trip(message) else { return false };
-        let key = MessageKey { subject: Subject { kind, view, index }, number: number_of(&message) };
+        let key = MessageKey { subject: Subject { kind, view, index }, number: distinguishing_number(&message) };
         let mut next = to.next();
         let mut message = Some(message);
         while let Some(peer) = next {
@@ -356,20 +356,20 @@ impl World {
         if self.resources.are_finite && message.is_bulk() {
             return self.send_bulk(from, to, key, message);
         }
-        let leaves = self.departure((from.0, to.0), || message_bytes(&message));
-        self.schedule_arrivals(leaves, (from, to), key, message);
+        let leaves_at = self.departure((from.0, to.0), || message_bytes(&message));
+        self.schedule_arrivals(leaves_at, (from, to), key, message);
     }
 
     /// Schedules the arrivals of a message that leaves its send buffer at the given time.
     #[inline]
     pub(super) fn schedule_arrivals(
         &mut self,
-        leaves: Option<Time>,
+        leaves_at: Option<Time>,
         (from, to): (NodeId, NodeId),
         key: MessageKey,
         message: PeerMessage,
     ) {
-        let arrivals = self.send_on_link(leaves, (from.0, to.0), key);
+        let arrivals = self.send_on_link(leaves_at, (from.0, to.0), key);
         self.observe_delay(from, to, arrivals);
         let subject = key.subject;
         let message_id = self.next_message_id();
@@ -384,19 +384,19 @@ impl World {
         }
         let mut times = arrivals.iter();
         let Some(first) = times.next() else { return };
-        for again in times {
+        for arrives_at in times {
             let message = message.clone();
-            self.queue.put(again, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
+            self.queue.put(arrives_at, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
         }
         self.queue.put(first, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
     }
 
-    /// Decides when and whether a message arrives. `leaves` is the time at which it leaves its send buffer, or `None`
+    /// Decides when and whether a message arrives. `leaves_at` is when it leaves its send buffer, or `None`
     /// if it did not fit into the buffer.
     #[inline]
-    pub(super) fn send_on_link(&mut self, leaves: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
+    pub(super) fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.used);
-        leaves.map_or(Arrivals::FULL, |leaves| self.network.send(leaves, link, key, counters, used))
+        leaves_at.map_or(Arrivals::FULL, |leaves_at| self.network.send(leaves_at, link, key, counters, used))
     }
 
     fn reply(
@@ -429,8 +429,8 @@ impl World {
         if let Some(current) = current {
             let client = self.scenario.cluster.nodes + current.client.0;
             let key = MessageKey { subject, number: connection.0 };
-            let leaves = self.departure((id.0, client), || response_bytes(&response));
-            let arrivals = self.send_on_link(leaves, (id.0, client), key);
+            let leaves_at = self.departure((id.0, client), || response_bytes(&response));
+            let arrivals = self.send_on_link(leaves_at, (id.0, client), key);
             let message_id = self.next_message_id();
             if self.listener.is_some() {
                 self.trace_sent(message_id, (id.0, client), subject, arrivals, response.to_string());
@@ -456,37 +456,37 @@ impl World {
         let nth = self.processes[usize::from(id.0)].disk.next_operation();
         let disk = &self.scenario.disk;
         let rng_key = [node, u64::from(incarnation), op.0];
-        let mut takes = self.choose.span(disk.latency, Stream::DiskLatency, &rng_key);
-        takes = takes + self.processes[usize::from(id.0)].impairment.slow_disk;
+        let mut latency = self.choose.span(disk.latency, Stream::DiskLatency, &rng_key);
+        latency = latency + self.processes[usize::from(id.0)].impairment.slow_disk;
         if !self.is_healed(id) {
             if self.choose.chance(disk.slow, Stream::DiskSlow, &rng_key) {
-                takes =
-                    takes + self.choose.span(disk.slow_by, Stream::DiskSlow, &[node, u64::from(incarnation), op.0, 1]);
+                latency = latency
+                    + self.choose.span(disk.slow_by, Stream::DiskSlow, &[node, u64::from(incarnation), op.0, 1]);
                 self.outcome.counters.count(Counter::DiskSlow);
             }
-            if let Some(SyncEffect::Latency(exactly)) = self.sync_override(id, nth) {
-                takes = exactly;
+            if let Some(SyncEffect::Latency(fixed_latency)) = self.sync_override(id, nth) {
+                latency = fixed_latency;
             }
         }
-        self.observe_disk_latency(id, takes);
+        self.observe_disk_latency(id, latency);
         if self.listener.is_some() {
             self.trace_write(id, incarnation, op, &action);
         }
-        let runs = self.processes[usize::from(id.0)].disk.submit(op, incarnation, action, takes);
-        if runs {
-            self.run_on_disk(id, op, takes);
+        let starts_now = self.processes[usize::from(id.0)].disk.submit(op, incarnation, action, latency);
+        if starts_now {
+            self.run_on_disk(id, op, latency);
         }
     }
 
     /// The scenario's override for a node's `nth` disk operation, if there is one.
     pub(super) fn sync_override(&mut self, id: NodeId, nth: u32) -> Option<SyncEffect> {
-        let overridden = |entry: &Override| match entry {
-            Override::Sync { node, nth: this, effect } if *node == id && *this == nth => Some(*effect),
+        let effect_of = |entry: &Override| match entry {
+            Override::Sync { node, nth: entry_nth, effect } if *node == id && *entry_nth == nth => Some(*effect),
             _ => None,
         };
-        let position = self.scenario.overrides.iter().position(|entry| overridden(entry).is_some())?;
+        let position = self.scenario.overrides.iter().position(|entry| effect_of(entry).is_some())?;
         self.outcome.used[position] = true;
-        overridden(&self.scenario.overrides[position])
+        effect_of(&self.scenario.overrides[position])
     }
 
     /// Ends a disk operation. Its writes are durable whether or not the node survives to be notified.
@@ -522,8 +522,8 @@ impl World {
             let (action, next) = process.disk.complete(op);
             (action, next, None)
         };
-        if let Some((op, takes)) = next {
-            self.run_on_disk(id, op, takes);
+        if let Some((op, latency)) = next {
+            self.run_on_disk(id, op, latency);
         }
         if self.listener.is_some() {
             let node = id;
@@ -532,7 +532,7 @@ impl World {
                 None => TraceEvent::Synced { node, incarnation, op },
             });
         }
-        let mut repairs = false;
+        let mut may_complete_repair = false;
         let result = match (error, &action) {
             (Some(error), _) => DiskResult::Failed(error),
             (None, DiskAction::Read { file, offset, length }) => {
@@ -540,7 +540,7 @@ impl World {
                 read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into()))
             }
             (None, _) => {
-                repairs = self.made_durable(id, &action) && self.budget.is_repairing(id);
+                may_complete_repair = self.made_durable(id, &action) && self.budget.is_repairing(id);
                 DiskResult::Done
             }
         };
@@ -549,7 +549,7 @@ impl World {
             return;
         }
         self.deliver_to_member(id, Scheduled::DiskReported { node: (id, incarnation), op, result });
-        if repairs && self.is_alive(id, incarnation) {
+        if may_complete_repair && self.is_alive(id, incarnation) {
             self.observe_repair(id);
         }
         if self.is_alive(id, incarnation) {
@@ -581,7 +581,7 @@ impl World {
                 self.stop(id, false, Some(Span::millis(100)));
             }
             (Fault::Removed { epoch }, _) => self.leave(id, *epoch),
-            // When state hashes differ, a leader cannot tell which one is wrong unless a majority agrees with its own.
+            // When state hashes differ, a leader cannot tell which is wrong unless a majority shares its hash.
             (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
                 self.stop(id, false, Some(Span::millis(10)));
             }
@@ -606,7 +606,7 @@ impl World {
         }
         let at = process.clock.when(now, deadline);
         match process.timer {
-            Some((_, earlier)) if earlier <= at => return,
+            Some((_, scheduled_at)) if scheduled_at <= at => return,
             Some((handle, _)) => drop(self.queue.cancel(handle)),
             None => {}
         }
@@ -671,7 +671,7 @@ impl World {
 }
 
 /// A number that distinguishes messages between members with equal kind, view and index.
-fn number_of(message: &PeerMessage) -> u64 {
+fn distinguishing_number(message: &PeerMessage) -> u64 {
     match message {
         PeerMessage::Heartbeat { round, .. } | PeerMessage::HeartbeatAck { round, .. } => *round,
         PeerMessage::Fetch { nonce, .. }

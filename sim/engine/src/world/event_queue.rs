@@ -10,7 +10,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 /// The order of items that are due at the same instant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Class {
-    /// Messages released from a clogged link, before newer messages on the same link.
+    /// Messages released from a clogged link. They precede newer messages on the same link.
     Released = 0,
     /// Deliveries, completions, faults and client actions.
     Ready = 1,
@@ -141,7 +141,7 @@ impl<T> EventQueue<T> {
         (self.sequence, self.live, self.now) = (0, 0, Time::ZERO);
     }
 
-    /// Takes the payload out of a slot, unless the slot was reused for another item since.
+    /// Takes the payload out of a slot, unless the slot has since been reused for another item.
     fn vacate(&mut self, handle: Handle) -> Option<T> {
         let slot = &mut self.slots[handle.slot()];
         if slot.handle != handle {

@@ -41,8 +41,8 @@ impl Extents {
     pub fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = offset + length as u64;
         let mut copy = Vec::with_capacity(length);
-        let before = self.by_offset.range(..offset).next_back();
-        for (start, bytes) in before.into_iter().chain(self.by_offset.range(offset..end)) {
+        let preceding = self.by_offset.range(..offset).next_back();
+        for (start, bytes) in preceding.into_iter().chain(self.by_offset.range(offset..end)) {
             let (from, to) = ((*start).max(offset), (*start + bytes.len() as u64).min(end));
             if from < to {
                 copy.resize((from - offset) as usize, 0);
@@ -58,7 +58,8 @@ impl Extents {
 mod tests {
     use super::*;
 
-    /// Compares with a plain array for every way in which a later write can overlap, touch or miss an earlier one.
+    /// Compares the extents with a plain array for every way in which a later write can overlap, touch or miss an
+    /// earlier one.
     #[test]
     fn later_writes_overwrite_earlier_ones() {
         const SIZE: usize = 7;

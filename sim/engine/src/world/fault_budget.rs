@@ -1,4 +1,4 @@
-//! The fault budget: records where journal records lie on every disk, and decides which of them may be damaged.
+//! The fault budget: tracks the position of journal records on every disk, and decides which of them may be damaged.
 //!
 //! Damage is injected only where the protocol promises to survive it. The *stable members* (`core` in the code) are
 //! those that must make progress in the liveness phase. The rules and their reasons:
@@ -12,9 +12,9 @@
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk contain a phase 1 quorum. Every phase 2 quorum
 //!    intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the liveness
 //!    phase, and everything else can be repaired from there. A disk is clean in three cases: it was never damaged; its
-//!    node started after the damage and found the disk complete; or its node has reported since such a start that its
-//!    log and its state are complete again. So damage may move from node to node, and one node may need a copy that
-//!    another node has itself repaired. Until they are repaired, damaged nodes answer *unknown*, so safety does not
+//!    node started after the damage and found the disk complete; or its node has, since such a start, reported that its
+//!    log and its state are complete again. So damage may move from node to node, and one node's repair may rely on
+//!    another node's repaired copy. Until they are repaired, damaged nodes answer *unknown*, so safety does not
 //!    depend on this rule. The simulator also checks that recovery finds no damage on a clean disk. If the
 //!    configuration changes, the clean disks contain a phase 2 quorum as well. Otherwise the only member that has
 //!    entered an epoch could lose an entry of the previous epoch, and the others cannot commit that entry without this
@@ -29,7 +29,7 @@
 //!    lost earlier. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and
 //!    holds everything from before that epoch.
 //!
-//! 5. *A disk lies only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
+//! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
 //!    can detect the loss. Therefore every phase 1 quorum and every phase 2 quorum must have a member in common whose
 //!    disk never lied: that member still has every acceptance and every promise that lying disks forgot. For the same
 //!    reason the other records of a lying disk do not count under rule 2, and a disk does not rot while it lies. A lie
@@ -37,7 +37,7 @@
 //!    is durable, because the next incarnation must not use the same number (H14). A lie is not allowed if the node has
 //!    promised a view of its own in this incarnation, because it could lead that view again.
 //!
-//! 6. *An old copy is restored only if either no peer or every peer detects it.* A copy taken in the latest incarnation
+//! 6. *An old copy is restored only if no peer or every peer would detect it.* A copy taken in the latest incarnation
 //!    is equivalent to the state after a lie, and rule 5 suffices: the next incarnation gets a number that was never
 //!    used. An older copy makes the member reuse an incarnation number. Peers that do not know this would count the
 //!    member's votes, and a peer that does know cannot undo those votes. Therefore every other running member must have
@@ -56,8 +56,8 @@
 //! blank.
 //!
 //! A whole log file may rot whenever rule 2 allows it, whatever its contents: without a header it cannot be mistaken
-//! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity still names it, so a node that
-//! cannot read it knows what it lost.
+//! for a shorter file. A snapshot may also rot whenever rule 2 allows it: the identity still refers to it, so a node
+//! that cannot read it knows what it lost.
 //!
 //! A run *beyond* these limits (`disk beyond=on`) keeps rule 1 only. All damage is still detectable, so nodes must
 //! still never serve wrong data, but they may refuse to start and the cluster may stall forever.
@@ -105,7 +105,7 @@ pub struct FaultBudget {
     tracks_records: bool,
     /// Whether a batch is acknowledged only after its id slot is durable.
     eager: bool,
-    /// Whether rules 2 and 3 are off.
+    /// Whether rules 2 and 3 are disabled.
     beyond: bool,
 }
 
@@ -138,7 +138,7 @@ struct RecordLocation {
     body: (u64, u64),
     /// The id slot, once it is durable.
     slot: Option<(u64, u64)>,
-    /// Whether the node promises to detect damage to the body, although there may be no slot.
+    /// Whether the node promises to detect damage to the body even if there is no slot.
     promised: bool,
     body_rotten: bool,
     slot_rotten: bool,
@@ -150,7 +150,7 @@ pub fn has_honest_intersection(configuration: &Configuration, liars: NodeSet) ->
     let quorums = configuration.quorums();
     let everyone: NodeSet = configuration.members().iter().copied().collect();
     let is_unsafe = |phase2: NodeSet| {
-        // The largest set whose only members in common with the quorum are liars.
+        // The largest set that shares only liars with the phase 2 quorum.
         let other = everyone.difference(phase2.difference(liars));
         quorums.has_phase2_quorum(phase2) && quorums.has_phase1_quorum(other)
     };
@@ -158,7 +158,7 @@ pub fn has_honest_intersection(configuration: &Configuration, liars: NodeSet) ->
 }
 
 impl FaultBudget {
-    /// Resets to the empty disks of a scenario.
+    /// Resets the budget for a scenario, with all disks empty.
     pub fn reset(&mut self, scenario: &Scenario) {
         let tracks_records = scenario.plan.iter().any(|line| matches!(line.action, Action::Rot(_)));
         let eager = scenario.cluster.options.journal.seal == Seal::Eager;
@@ -222,11 +222,11 @@ impl FaultBudget {
     /// whether it was removed.
     pub fn leave(&mut self, id: NodeId) -> bool {
         let remaining = self.core.without(id);
-        let leaves = self.has_phase1_quorum(remaining) && self.has_phase2_quorum(remaining);
-        if leaves {
+        let may_leave = self.has_phase1_quorum(remaining) && self.has_phase2_quorum(remaining);
+        if may_leave {
             self.core = remaining;
         }
-        leaves
+        may_leave
     }
 
     /// Records that an operation is durable. Returns the facts that have become durable with it.
@@ -277,7 +277,7 @@ impl FaultBudget {
         let restored = recovered.base == Index::ZERO || recovered.snapshot.is_some();
         let complete = restored && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
         if complete {
-            self.clean(id);
+            self.mark_clean(id);
         }
         complete || self.beyond || self.damaged.contains(id)
     }
@@ -290,11 +290,11 @@ impl FaultBudget {
     /// Records that a node reports its log and its state as complete, and has no disk operations pending.
     pub fn reported_complete(&mut self, id: NodeId) {
         if !self.unnoticed.contains(id) {
-            self.clean(id);
+            self.mark_clean(id);
         }
     }
 
-    fn clean(&mut self, id: NodeId) {
+    fn mark_clean(&mut self, id: NodeId) {
         if self.damaged.contains(id) && !self.liars.contains(id) && !self.disks[usize::from(id.0)].is_rejected {
             self.damaged.remove(id);
             self.repaired.insert(id);
@@ -346,8 +346,8 @@ impl FaultBudget {
         self.damaged.insert(id);
     }
 
-    /// Records the end of a lie. If `is_lost`, everything since its beginning is lost; otherwise everything has become
-    /// durable.
+    /// Records the end of a lie. If `is_lost`, everything written since the lie began is lost; otherwise it has all
+    /// become durable.
     pub fn lie_ended(&mut self, id: NodeId, is_lost: bool) {
         let disk = &mut self.disks[usize::from(id.0)];
         if let Some(before_lie) = disk.before_lie.take().filter(|_| is_lost) {
@@ -363,8 +363,9 @@ impl FaultBudget {
 
     /// Whether this member meets the conditions that rule 6 sets for the restored member itself.
     pub fn may_reject_old_copy(&self, id: NodeId, bootstrapped: bool) -> bool {
-        let is_one = |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
-        self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_one)
+        let is_quorum_alone =
+            |configuration: &Configuration| configuration.quorums().has_phase1_quorum(NodeSet::only(id));
+        self.may_wipe(id, bootstrapped) && !self.configurations.iter().any(is_quorum_alone)
     }
 
     /// Records that the copy has replaced the disk's contents. Unless `undetected` is true, the other members will
@@ -434,43 +435,44 @@ impl FaultBudget {
                 Some(file) => RotTarget::Segment(*file),
             };
         }
-        let whole =
+        let file_allows =
             |location: &RecordLocation| damage != Damage::Unreadable || !disk.has_undetectable_record(location.file);
-        let fits = |location: &&(usize, &RecordLocation)| location.1.allows(part, damage) && whole(location.1);
+        let is_eligible =
+            |location: &&(usize, &RecordLocation)| location.1.allows(part, damage) && file_allows(location.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
-            Some(index) => all.iter().rev().find(|location| location.1.index == Index(index)).filter(fits),
+            Some(index) => all.iter().rev().find(|location| location.1.index == Index(index)).filter(is_eligible),
             None => {
-                let fitting: Vec<&(usize, &RecordLocation)> = all.iter().filter(fits).collect();
-                let last = (fitting.len() as u64).saturating_sub(1);
-                let pick = choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], fitting.len() as u64]);
-                fitting.get(pick as usize).copied()
+                let eligible: Vec<&(usize, &RecordLocation)> = all.iter().filter(is_eligible).collect();
+                let last = (eligible.len() as u64).saturating_sub(1);
+                let pick = choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], eligible.len() as u64]);
+                eligible.get(pick as usize).copied()
             }
         };
         match found {
             None => RotTarget::Nothing,
             Some(_) if !self.leaves_a_clean_quorum(id) => RotTarget::Forbidden,
-            Some((at, location)) => {
+            Some((position, location)) => {
                 let extent = if part == RotPart::Body {
                     location.body
                 } else {
                     location.slot.expect("a slot that fits is there")
                 };
-                RotTarget::Bytes(Some(*at), location.file, extent)
+                RotTarget::Bytes(Some(*position), location.file, extent)
             }
         }
     }
 
-    /// Picks the source of a misdirected write that overwrites the range `of`. The source is another range of the same
-    /// kind in the same file.
+    /// Picks the source of a misdirected write that overwrites the range `target`. The source is another range of the
+    /// same kind in the same file.
     pub(super) fn misdirection_source(
         &self,
         choose: Chooser,
         id: NodeId,
         part: RotPart,
         file: FileId,
-        of: (u64, u64),
+        target: (u64, u64),
     ) -> Option<(u64, u64)> {
         let records = self.disks[usize::from(id.0)].records.iter().filter(|location| location.file == file);
         let all: Vec<(u64, u64)> = match part {
@@ -478,11 +480,11 @@ impl FaultBudget {
             RotPart::Slot => records.filter_map(|location| location.slot).collect(),
             RotPart::Identity => (0..IDENTITY_SLOTS).map(|slot| (slot * IDENTITY_SLOT, IDENTITY_SLOT)).collect(),
             RotPart::Segment => Vec::new(),
-            RotPart::Snapshot => vec![(of.0.saturating_sub(SNAPSHOT_ROT).max(SNAPSHOT_HEADER), SNAPSHOT_ROT)],
+            RotPart::Snapshot => vec![(target.0.saturating_sub(SNAPSHOT_ROT).max(SNAPSHOT_HEADER), SNAPSHOT_ROT)],
         };
-        let others: Vec<(u64, u64)> = all.into_iter().filter(|other| other.0 != of.0).collect();
+        let others: Vec<(u64, u64)> = all.into_iter().filter(|other| other.0 != target.0).collect();
         let last = (others.len() as u64).checked_sub(1)?;
-        others.get(choose.between(0, last, Stream::Rot, &[u64::from(id.0), of.0, last]) as usize).copied()
+        others.get(choose.between(0, last, Stream::Rot, &[u64::from(id.0), target.0, last]) as usize).copied()
     }
 
     /// Whether this is the newest record on a disk with eager seals.
@@ -497,10 +499,10 @@ impl FaultBudget {
         record: Option<usize>,
         part: RotPart,
         damage: Damage,
-        of: (FileId, u64, u64),
+        range: (FileId, u64, u64),
     ) {
         let disk = &mut self.disks[usize::from(id.0)];
-        let (file, offset, length) = of;
+        let (file, offset, length) = range;
         if damage == Damage::Unreadable {
             let overlaps = |(from, count): (u64, u64)| from < offset + length && offset < from + count;
             for location in disk.records.iter_mut().filter(|location| location.file == file) {
@@ -515,8 +517,8 @@ impl FaultBudget {
             }
             None if part == RotPart::Snapshot => self.mark_damaged(id),
             None => disk.identity.push(offset),
-            Some(at) => {
-                let location = &mut disk.records[at];
+            Some(position) => {
+                let location = &mut disk.records[position];
                 location.body_rotten |= part == RotPart::Body;
                 location.slot_rotten |= part == RotPart::Slot;
                 location.slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
@@ -541,8 +543,9 @@ pub(super) enum RotTarget {
     Segment(FileId),
 }
 
-/// Size of a snapshot's header in bytes, and the number of bytes after the header that rot at once.
+/// Size of a snapshot's header in bytes.
 pub(super) const SNAPSHOT_HEADER: u64 = 4096;
+/// The number of bytes after a snapshot's header that rot at once.
 pub(super) const SNAPSHOT_ROT: u64 = 64;
 
 /// Records the position of a record or of its slot.

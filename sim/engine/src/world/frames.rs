@@ -58,12 +58,12 @@ impl World {
     pub(super) fn break_link(&mut self, at: Time, from: NodeId, to: NodeId, bits: u64) {
         let incarnation = |node: NodeId| (node, self.processes[usize::from(node.0)].incarnation);
         let (from, to) = (incarnation(from), incarnation(to));
-        let notice = self.network.notification_delay(to.0.0, from.0.0, bits);
-        let again = at + notice + notice + Span::millis(1);
-        self.availability.disturb_link(from.0, to.0, again);
-        self.availability.disturb_link(to.0, from.0, again);
+        let delay = self.network.notification_delay(to.0.0, from.0.0, bits);
+        let up_at = at + delay + delay + Span::millis(1);
+        self.availability.disturb_link(from.0, to.0, up_at);
+        self.availability.disturb_link(to.0, from.0, up_at);
         for (time, node, peer, up) in
-            [(at, to, from, false), (at + notice, from, to, false), (again, from, to, true), (again, to, from, true)]
+            [(at, to, from, false), (at + delay, from, to, false), (up_at, from, to, true), (up_at, to, from, true)]
         {
             self.queue.put(time, Class::Ready, Scheduled::Link { node, peer, up });
         }

@@ -1,15 +1,15 @@
 //! The final check of a run: whether the clients' history is linearizable.
 //!
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If a replay in this order
-//! agrees with the model, the clients' answers and real time, that is a cheap proof. A few percent of the runs, and
-//! every run whose replay disagrees, are checked using only the clients' observations.
+//! agrees with the model, the clients' answers and real time, that cheaply proves linearizability. A few percent of
+//! the runs, and every run whose replay disagrees, are checked using only the clients' observations.
 
 use super::World;
 use crate::{choice::Stream, oracle::Oracle, outcome::Counter};
 use iosdb_checker::{Verdict, check, check_with_witness};
 use std::collections::BTreeMap;
 
-/// Probability, per million, that a run is checked without the order of execution.
+/// Probability, per million, that a run is checked without knowledge of the execution order.
 const BLACK_BOX_PPM: u32 = 30_000;
 
 impl World {

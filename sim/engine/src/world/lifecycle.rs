@@ -41,8 +41,8 @@ impl World {
 
     /// Restarts a node whose downtime is over. In the liveness phase, only healed nodes restart.
     pub(super) fn start_again(&mut self, node: NodeId, incarnation: IncarnationNumber) {
-        let latest = self.processes[usize::from(node.0)].incarnation == incarnation;
-        if latest && (self.phase == Phase::Safety || self.is_healed(node)) {
+        let is_latest = self.processes[usize::from(node.0)].incarnation == incarnation;
+        if is_latest && (self.phase == Phase::Safety || self.is_healed(node)) {
             self.start(node);
         }
     }
@@ -159,11 +159,11 @@ impl World {
         }
         self.power_off_old_copies(id);
         self.availability.disturb(id, now);
-        let before = (id, self.processes[position].incarnation);
-        if before.1 > 0 {
+        let previous = (id, self.processes[position].incarnation);
+        if previous.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
             // A machine that lost power left its connections open. They break now, because the machine responds again.
-            self.break_connections(before);
+            self.break_connections(previous);
         }
         let process = &mut self.processes[position];
         process.incarnation += 1;
@@ -171,14 +171,14 @@ impl World {
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         if mem::replace(&mut process.is_powered_off, false) {
             // A monotonic clock starts at an arbitrary value when its machine boots.
-            let local = self.choose.between(0, 1 << 50, Stream::Start, &rng_key);
-            process.clock = Clock::new(now, Time(local), process.skew);
+            let local_time = self.choose.between(0, 1 << 50, Stream::Start, &rng_key);
+            process.clock = Clock::new(now, Time(local_time), process.skew);
         }
         process.clock.on_process_start(now);
-        let local = process.clock.read(now);
+        let local_time = process.clock.read(now);
         let seed = self.choose.u64(Stream::NodeSeed, &rng_key);
         self.outcome.checks.count(Oracle::Health);
-        let (opened, recovered) = self.open(id, local, seed);
+        let (opened, recovered) = self.open(id, local_time, seed);
         match (opened, recovered) {
             (Ok(_), Some(recovered)) if !self.may_run(id, &recovered) => {}
             (Ok(node), Some(recovered)) => {
@@ -189,14 +189,14 @@ impl World {
                     self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });
                 }
                 if self.listener.is_some() {
-                    self.trace(TraceEvent::Started { node: id, incarnation: before.1 + 1 });
+                    self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
                 }
                 if !self.budget.opened(id, &recovered) {
                     let text = format!("{id} finds damage on a disk that has none, or none that was not repaired");
                     self.report_violation(Oracle::Recovery, text);
                 }
                 self.check(|ghost| ghost.restarted(now, id, &recovered));
-                self.notify_peers(id, before.1 + 1, true);
+                self.notify_peers(id, previous.1 + 1, true);
                 self.schedule(id);
             }
             (Err(error), None) if self.budget.may_refuse(id) => {
@@ -219,7 +219,7 @@ impl World {
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = is_older && self.choose.chance(500_000, Stream::Program, &rng_key);
-        let older = || {
+        let older_level = || {
             self.choose.between(
                 1,
                 u64::from(iosdb_core::NEWEST_LEVEL) - 1,
@@ -227,21 +227,21 @@ impl World {
                 &[rng_key[0], rng_key[1], 1],
             )
         };
-        process.level = if is_older { older() as u32 } else { iosdb_core::NEWEST_LEVEL };
+        process.level = if is_older { older_level() as u32 } else { iosdb_core::NEWEST_LEVEL };
         let mut recovered = None;
         loop {
             let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
             config.options.level = process.level;
-            let see = |found: &Recovered| recovered = Some(found.clone());
-            match Node::open_with(config, service.clone(), seed, now, &mut process.disk, see) {
+            let keep_recovered = |found: &Recovered| recovered = Some(found.clone());
+            match Node::open_with(config, service.clone(), seed, now, &mut process.disk, keep_recovered) {
                 Err(OpenError::Level(level)) => process.level = level,
                 opened => return (opened, recovered),
             }
         }
     }
 
-    /// If `up`, notifies both ends of each of the node's links that the link is up. Otherwise notifies only the peers
-    /// that the link is down.
+    /// Reports that the node's links are up or down. Both ends learn that a link is up; only the peer learns that it
+    /// is down.
     fn notify_peers(&mut self, id: NodeId, incarnation: IncarnationNumber, up: bool) {
         let now = self.now();
         for peer in 0..self.processes.len() {
@@ -253,11 +253,11 @@ impl World {
             if !up && self.network.is_blocked(id.0, other.0.0) {
                 continue;
             }
-            let there = now + self.network.notification_delay(id.0, other.0.0, number);
-            self.queue.put(there, Class::Ready, Scheduled::Link { node: other, peer: (id, incarnation), up });
+            let peer_time = now + self.network.notification_delay(id.0, other.0.0, number);
+            self.queue.put(peer_time, Class::Ready, Scheduled::Link { node: other, peer: (id, incarnation), up });
             if up {
-                let here = now + self.network.notification_delay(other.0.0, id.0, number);
-                self.queue.put(here, Class::Ready, Scheduled::Link { node: (id, incarnation), peer: other, up });
+                let node_time = now + self.network.notification_delay(other.0.0, id.0, number);
+                self.queue.put(node_time, Class::Ready, Scheduled::Link { node: (id, incarnation), peer: other, up });
             }
         }
     }
@@ -276,7 +276,7 @@ impl World {
         }
         let process = &mut self.processes[usize::from(id.0)];
         for item in mem::take(&mut process.held) {
-            self.requeued(&item);
+            self.count_as_in_flight(&item);
             self.queue.put(now, Class::Ready, item);
         }
         self.schedule(id);
@@ -292,7 +292,7 @@ impl World {
         }
         let client = &mut self.clients[usize::from(client_id)];
         for item in mem::take(&mut client.held) {
-            self.requeued(&item);
+            self.count_as_in_flight(&item);
             self.queue.put(now, Class::Ready, item);
         }
         if was_paused {
@@ -302,7 +302,7 @@ impl World {
     }
 
     /// Counts an item as in flight on its link again, after it has waited for a paused receiver.
-    fn requeued(&mut self, item: &Scheduled) {
+    fn count_as_in_flight(&mut self, item: &Scheduled) {
         match item {
             Scheduled::Deliver { from, to, .. } => self.network.requeued(from.0, to.0),
             Scheduled::Request { connection, .. }

@@ -19,7 +19,7 @@
 //!   that moment because keep-alives add new entries all the time, so slower members would never catch up with a moving
 //!   goal.)
 //! - Then clients fall silent, and without any further batch all stable members must reach the same commit index and
-//!   have executed up to the same index.
+//!   the same applied index.
 
 use super::{
     Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
@@ -42,7 +42,7 @@ const EVENTS_PER_SECOND: u64 = 1_000_000;
 const RETRY_DELAY: Span = Span::millis(20);
 
 impl World {
-    /// Handles the end of a phase's time limit. Returns false if the run has ended.
+    /// Handles the expiry of a phase's time limit. Returns false if the run has ended.
     pub(super) fn next_phase(&mut self) -> bool {
         match (self.phase, &self.scenario.liveness) {
             (Phase::Safety, Liveness::Off) => false,
@@ -63,7 +63,7 @@ impl World {
                 false
             }
             (Phase::Liveness(_), _) => {
-                let text = self.unfinished();
+                let text = self.describe_unfinished_work();
                 self.report_violation(Oracle::Liveness, text);
                 false
             }
@@ -143,12 +143,12 @@ impl World {
         let now = self.now();
         let incarnation = self.processes[usize::from(id.0)].incarnation;
         for peer in self.healed.without(id).iter() {
-            let other = self.processes[usize::from(peer.0)].incarnation;
+            let peer_incarnation = self.processes[usize::from(peer.0)].incarnation;
             let at = now + self.network.notification_delay(peer.0, id.0, u64::from(incarnation) << 1);
             self.queue.put(
                 at,
                 Class::Ready,
-                Scheduled::Link { node: (id, incarnation), peer: (peer, other), up: true },
+                Scheduled::Link { node: (id, incarnation), peer: (peer, peer_incarnation), up: true },
             );
         }
     }
@@ -204,7 +204,7 @@ impl World {
         }
         let mut indexes = self.core_indexes();
         let first = indexes.next();
-        self.leader_is_cut_off() || indexes.all(|extent| Some(extent) == first)
+        self.leader_is_cut_off() || indexes.all(|pair| Some(pair) == first)
     }
 
     /// Stops all clients. Returns the time by which everything still in flight must have finished.
@@ -231,9 +231,10 @@ impl World {
 
     /// The commit index and the last executed index of each stable member.
     fn core_indexes(&self) -> impl Iterator<Item = (Index, Index)> {
-        let extent = |node: &Node<AnyService>| (node.status().commit_index, node.applied());
+        let indexes = |node: &Node<AnyService>| (node.status().commit_index, node.applied());
         let core = self.budget.core();
-        core.iter().map(move |id| self.processes[usize::from(id.0)].node.as_ref().map_or_else(Default::default, extent))
+        core.iter()
+            .map(move |id| self.processes[usize::from(id.0)].node.as_ref().map_or_else(Default::default, indexes))
     }
 
     pub(super) fn core_applied(&self) -> impl Iterator<Item = Index> {
@@ -241,13 +242,13 @@ impl World {
         core.iter().map(|id| self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied()))
     }
 
-    /// The maximum number of events of a run up to now.
+    /// The number of events that the run may have had by now.
     pub(super) fn events_max(&self) -> u64 {
         EVENTS_BASE + self.now().since(Time::ZERO).0 / 1_000_000_000 * EVENTS_PER_SECOND
     }
 
     /// Describes the work that did not finish in time.
-    fn unfinished(&self) -> String {
+    fn describe_unfinished_work(&self) -> String {
         let mut text = String::from("not everything finished in time after the core healed:");
         for client in &self.clients {
             let numbers: Vec<u32> = client.pending.iter().map(|position| self.records[*position].number).collect();

@@ -1,7 +1,7 @@
 //! Disks that lose data undetectably: disks that lie about syncs, and old copies of a data directory that are restored.
 //!
 //! ```text
-//! lie      syncs are reported but not performed; a power loss in this incarnation undoes everything since
+//! lie      syncs are reported but not performed; a power loss in this incarnation undoes all later writes
 //! copy     a copy of the directory is taken, as a reader sees it
 //! restore  the machine loses power, and the copy replaces the contents of the disk
 //! ```
@@ -49,7 +49,7 @@ impl World {
         true
     }
 
-    /// Ends a lie. Returns whether everything since its beginning is lost, which only a power loss can cause.
+    /// Ends a lie. Returns whether everything written since it began is lost, which only a power loss can cause.
     pub(super) fn end_lie(&mut self, id: NodeId, power: bool) -> bool {
         let position = usize::from(id.0);
         if !self.processes[position].disk.lies() {
@@ -175,17 +175,17 @@ impl World {
         }
     }
 
-    /// Whether the disk of a member has joined the running cluster.
+    /// Whether a member's disk joined the cluster when it was already running.
     pub(super) fn has_joined(&self, id: NodeId) -> bool {
         self.ghost.as_ref().is_some_and(|ghost| ghost.has_joined(id))
     }
 
-    /// Cuts the power of every other member that runs on an old copy, before `from` starts. A starting member remembers
-    /// no incarnations of its peers, so it could not reject an old copy.
-    pub(super) fn power_off_old_copies(&mut self, from: NodeId) {
+    /// Cuts the power of every other member that runs on an old copy, before `starting` starts. A starting member
+    /// remembers no incarnations of its peers, so it could not reject an old copy.
+    pub(super) fn power_off_old_copies(&mut self, starting: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;
-            if id != from && self.is_old_copy(id) {
+            if id != starting && self.is_old_copy(id) {
                 self.crash(id, true, None);
             }
         }

@@ -1,6 +1,6 @@
 //! Limits the number of messages in the liveness phase, in proportion to the remaining work.
 //!
-//! Members have two reasons to send messages. The first is time: with each heartbeat every member may send a few
+//! Members have two reasons to send messages. The first is time: per heartbeat, every member may send a few
 //! messages to every other. The second is work. Each of these is one unit of work: an index that a stable member has
 //! yet to execute, a new index, a client operation, an entry in the gap that a new view leaves with
 //! `index_exclusivity`, and an entry that is still in flight. Over 20,000 seeds the busiest run needed 1.1 messages per

@@ -19,7 +19,7 @@ pub struct Split {
 }
 
 impl Split {
-    /// The share of checking in thousandths; `None` if nothing was measured.
+    /// The share of time spent in checks, in thousandths; `None` if nothing was measured.
     pub fn per_mille(self) -> Option<u64> {
         (self.checking * 1000).checked_div(self.total)
     }
@@ -39,10 +39,10 @@ impl Meter {
     }
 
     fn measure<T>(&mut self, check: impl FnOnce() -> T) -> T {
-        let began = (self.clock)();
+        let started_at = (self.clock)();
         let result = check();
         self.checks += 1;
-        self.checking += (self.clock)() - began;
+        self.checking += (self.clock)() - started_at;
         result
     }
 }
@@ -50,17 +50,17 @@ impl Meter {
 impl World {
     /// Runs scenarios and measures where the time goes. Their outcomes are discarded.
     pub fn measure(&mut self, scenarios: impl IntoIterator<Item = Scenario>, clock: Nanos) -> Split {
-        let empty = measurement_overhead(clock);
+        let overhead = measurement_overhead(clock);
         let mut split = Split::default();
         for scenario in scenarios {
             self.meter = Some(Meter::new(clock));
-            let began = clock();
+            let started_at = clock();
             run_caught(&mut |scenario| self.run(scenario), &scenario);
-            let total = clock() - began;
+            let total = clock() - started_at;
             let Some(Meter { checks, checking, .. }) = self.meter.take() else { continue };
             // Each check reads the clock twice. One reading adds to the check's own time, and both add to the total.
-            split.total += total.saturating_sub(checks * empty.total);
-            split.checking += checking.saturating_sub(checks * empty.checking);
+            split.total += total.saturating_sub(checks * overhead.total);
+            split.checking += checking.saturating_sub(checks * overhead.checking);
         }
         split
     }
@@ -89,9 +89,9 @@ impl World {
 fn measurement_overhead(clock: Nanos) -> Split {
     const CHECKS: u64 = 10_000;
     let mut meter = Meter::new(clock);
-    let began = clock();
+    let started_at = clock();
     (0..CHECKS).for_each(|_| meter.measure(|| ()));
-    Split { total: (clock() - began) / CHECKS, checking: meter.checking / CHECKS }
+    Split { total: (clock() - started_at) / CHECKS, checking: meter.checking / CHECKS }
 }
 
 #[cfg(test)]
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn measurement_overhead_is_subtracted() {
         // One tick passes within each empty check and one between two checks; both are subtracted completely.
-        let empty = measurement_overhead(ticks);
-        assert_eq!(empty, Split { total: 2, checking: 1 });
+        let overhead = measurement_overhead(ticks);
+        assert_eq!(overhead, Split { total: 2, checking: 1 });
         let split = World::default().measure([generate(Profile::Swarm, 1)], ticks);
         assert_eq!((split.checking, split.per_mille()), (0, Some(0)));
         assert!(split.total <= 2, "{split:?}");
@@ -127,9 +127,9 @@ mod tests {
             let outcome = plain.run(&scenario);
             measured.meter = Some(Meter::new(ticks));
             assert_eq!(measured.run(&scenario), outcome);
-            let meter = measured.meter.take().expect("it is kept during a run");
-            assert!(meter.checks > outcome.events / 4, "{} looks at {} events", meter.checks, outcome.events);
-            assert_eq!(meter.checking, meter.checks, "none lies within another");
+            let meter = measured.meter.take().expect("a run keeps its meter");
+            assert!(meter.checks > outcome.events / 4, "{} checks for {} events", meter.checks, outcome.events);
+            assert_eq!(meter.checking, meter.checks, "checks are never nested");
         }
     }
 }

@@ -17,7 +17,7 @@
 //! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
 //! | `resources`, `overload` | finite bandwidth, throughput and processor time, and the overload oracles |
-//! | `bulk_lane` | batches on their way through a finite link, behind control messages |
+//! | `bulk_lane` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
 //! | [`client`], `client_driver` | clients, and the loop around one step of a client |
@@ -30,7 +30,7 @@
 //! | `lifecycle`, `clogged_links` | starts and stops, and messages that wait |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and its limits |
 //! | `availability` | the availability oracle |
-//! | `abstraction` | the state of the cluster without names and numbers |
+//! | `abstraction` | the cluster's state, abstracted from names and numbers |
 //! | `silence`, `liveness`, `message_budget`, `history_check` | the second phase, and the checks at the end |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //!
@@ -125,7 +125,7 @@ const ENCODE_PPM: u32 = 50_000;
 /// Machines, links and clients of one run. A `World` is reused from run to run only to keep its allocations.
 #[derive(Default)]
 pub struct World {
-    /// The service of the members, if it is not the store.
+    /// The service that the members run, if it is not the store.
     subject: Option<Arc<ServiceUnderTest>>,
     scenario: Scenario,
     choose: Chooser,
@@ -187,7 +187,7 @@ pub struct Moment {
     /// The event's position in the run, from 0.
     pub number: usize,
     pub event: ProtocolEvent,
-    /// Hash of the cluster's abstract state when it happened; only recorded by [`World::steps`].
+    /// Hash of the cluster's abstract state at the time of the event; only recorded by [`World::steps`].
     pub state: Option<u64>,
 }
 
@@ -310,8 +310,8 @@ impl World {
             ..Outcome::default()
         };
         self.outcome.marks.settings(scenario);
-        let damages = scenario.network.damage > 0 || scenario.client_network.damage > 0;
-        let encodes = damages || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
+        let damages_frames = scenario.network.damage > 0 || scenario.client_network.damage > 0;
+        let encodes = damages_frames || self.choose.chance(ENCODE_PPM, Stream::Sample, &[1]);
         self.encoder = (encodes && !self.is_recording_only()).then(Encoder::default);
     }
 
@@ -427,11 +427,11 @@ pub fn addresses_of(id: NodeId) -> Addresses {
 
 /// The largest rate error of any fast clock in the scenario, in parts per million.
 fn max_clock_skew(scenario: &Scenario) -> u32 {
-    let later = scenario.plan.iter().filter_map(|line| match &line.action {
+    let planned_skews = scenario.plan.iter().filter_map(|line| match &line.action {
         Action::Skew(skew) => Some(skew.ppm.0),
         _ => None,
     });
-    scenario.clocks.iter().map(|(_, ppm)| *ppm).chain(later).max().unwrap_or(0).max(0).unsigned_abs()
+    scenario.clocks.iter().map(|(_, ppm)| *ppm).chain(planned_skews).max().unwrap_or(0).max(0).unsigned_abs()
 }
 
 #[cfg(test)]

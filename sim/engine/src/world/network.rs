@@ -1,4 +1,4 @@
-//! The simulated network: decides when, how often and whether a message arrives.
+//! The simulated network: decides whether, when and how often a message arrives.
 //!
 //! The network does not store messages; it only returns the times at which a message is to be delivered. Every random
 //! decision is derived from the message's link, kind, view and index, and from the number of equal messages before it.
@@ -10,8 +10,8 @@
 //! everything behind it, and a lost message stays lost.
 //!
 //! Blocks (partitions, isolations, cuts, clogs) may overlap, end independently, and may recur. A message sent on a
-//! blocked link is lost. A message on a clogged link waits at the receiving end; to find out, the code that takes it
-//! off the event queue calls [`Network::is_clogged`]. The message counts as in flight while it waits.
+//! blocked link is lost. A message on a clogged link waits at the receiving end: the code that takes it
+//! off the event queue checks [`Network::is_clogged`]. The message counts as in flight while it waits.
 
 use crate::{
     choice::{Chooser, Stream},
@@ -82,7 +82,7 @@ struct Link {
     healed: bool,
 }
 
-/// An override for messages and the number of messages that it has matched.
+/// A message override, with a count of the messages that it has matched.
 #[derive(Debug)]
 struct OverrideRule {
     /// The override's position in the scenario.
@@ -186,7 +186,7 @@ impl Network {
         used: &mut [bool],
     ) -> Arrivals {
         let position = self.position(from, to);
-        let effect = self.rule(from, to, key.subject, used);
+        let effect = self.override_effect(from, to, key.subject, used);
         let link = self.links[position];
         if link.blocks > 0 && !link.healed {
             counters.count(Counter::MessagesCutOff);
@@ -241,7 +241,7 @@ impl Network {
                 let position = self.position(from, to);
                 self.links[position].behind = match self.order {
                     Order::Independent => Span::ZERO,
-                    Order::SlowLink { from: slow, to: end, by } if (slow.0, end.0) == (from, to) => by,
+                    Order::SlowLink { from: sender, to: receiver, by } if (sender.0, receiver.0) == (from, to) => by,
                     Order::SlowLink { .. } => Span::ZERO,
                     Order::Priorities { by, step } => {
                         let to = if by == RankedBy::Links { u64::from(to) + 1 } else { 0 };
@@ -255,8 +255,8 @@ impl Network {
 
     /// The links that currently have an additional delay, with that delay.
     pub fn ranked(&self) -> impl Iterator<Item = ((u8, u8), Span)> {
-        let behind = self.links.iter().enumerate().filter(|(_, link)| link.behind > Span::ZERO);
-        behind.map(|(position, link)| (self.link(position as u16), link.behind))
+        let delayed = self.links.iter().enumerate().filter(|(_, link)| link.behind > Span::ZERO);
+        delayed.map(|(position, link)| (self.link(position as u16), link.behind))
     }
 
     /// Begins to block links, given as pairs of sender and receiver. A block that `clogs` delays messages instead of
@@ -345,7 +345,7 @@ impl Network {
     }
 
     /// The effect of the first override that matches the message, if any.
-    fn rule(&mut self, from: u8, to: u8, subject: Subject, used: &mut [bool]) -> Option<Delivery> {
+    fn override_effect(&mut self, from: u8, to: u8, subject: Subject, used: &mut [bool]) -> Option<Delivery> {
         let mut effect = None;
         for rule in &mut self.rules {
             let matches = rule.from.is_none_or(|end| end == from)
@@ -394,21 +394,21 @@ impl Network {
             counters.count(Counter::MessagesDropped);
             return arrivals;
         }
-        let behind = if is_healed { Span::ZERO } else { link.behind };
-        counters.add(Counter::MessagesOutranked, u64::from(behind > Span::ZERO));
-        let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slow + behind;
-        let stream = from >= self.nodes || to >= self.nodes;
+        let priority_delay = if is_healed { Span::ZERO } else { link.behind };
+        counters.add(Counter::MessagesOutranked, u64::from(priority_delay > Span::ZERO));
+        let delay = choose.span(settings.delay, Stream::Delay, &[key]) + slow + priority_delay;
+        let is_stream = from >= self.nodes || to >= self.nodes;
         let mut in_order = true;
         let mut first = match effect {
-            Some(Delivery::Delay(exactly)) => {
+            Some(Delivery::Delay(fixed_delay)) => {
                 in_order = false;
-                now + exactly
+                now + fixed_delay
             }
             _ if chance(settings.reorder, Stream::Reorder) => {
                 in_order = false;
                 counters.count(Counter::MessagesReordered);
-                let more = choose.between(1, settings.delay.1.times(10).0.max(1), Stream::Reorder, &[key, 1]);
-                now + delay + Span(more)
+                let reorder_delay = choose.between(1, settings.delay.1.times(10).0.max(1), Stream::Reorder, &[key, 1]);
+                now + delay + Span(reorder_delay)
             }
             _ => now + delay,
         };
@@ -417,7 +417,7 @@ impl Network {
             counters.count(Counter::MessagesLate);
         }
         arrivals.damage = chance(settings.damage, Stream::Damage).then(|| choose.u64(Stream::Damage, &[key, 1]));
-        if stream {
+        if is_stream {
             first = link.last.max(first + late.unwrap_or(Span::ZERO));
             arrivals.times[0] = Some(first);
             self.links[position].last = first;

@@ -4,9 +4,9 @@
 //! | --- | --- |
 //! | `stability` | load alone causes no election, and ends no session or lease that its owner refreshes |
 //! | `goodput` | under steady overload, writes executed before their clients time out use half of the bottleneck |
-//! | `resumption` | service is normal within [`RESUME_TIMEOUTS`] election timeouts plus twice the time of the backlog |
+//! | `resumption` | service resumes within [`RESUME_TIMEOUTS`] election timeouts plus twice the backlog's drain time |
 //! | `amplification` | a leader logs a large request once, and links carry a small multiple of the distinct bytes |
-//! | `memory` | no send buffer overflows, and under steady overload a leader queues a bounded time of work |
+//! | `memory` | no send buffer overflows, and under steady overload a leader's queue has a bounded drain time |
 //!
 //! These oracles apply to runs that have a `load` line and in which no message is lost, late or duplicated. The other
 //! plan lines may only throttle a resource, crash a member, change the members or disconnect a client. After a crash,
@@ -43,8 +43,8 @@ const RESUME_TIMEOUTS: u64 = 10;
 /// whole batches and may have only two in flight.
 const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Pace` in `core/`.
-const SHARE_BESIDE_LEARNER: u64 = 3;
-/// The size in bytes from which frames and requests are counted. Smaller ones may be resent any number of times.
+const CATCH_UP_RATE_DIVISOR: u64 = 3;
+/// Only frames and requests of at least this many bytes count. Smaller ones may be resent any number of times.
 const LARGE: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
 const COPIES_MAX: u64 = 3;
@@ -122,12 +122,12 @@ impl Overload {
             *links == reliable
         };
         let actions = || scenario.plan.iter().map(|line| &line.action);
-        let is_known = |action: &Action| {
+        let is_allowed = |action: &Action| {
             matches!(action, Action::Load(_) | Action::Narrow(_) | Action::Crash(_) | Action::CrashAll(_))
                 || matches!(action, Action::Members(_) | Action::Disconnect(_) | Action::Client { .. })
         };
         let applies = actions().any(|action| matches!(action, Action::Load(_)))
-            && actions().all(is_known)
+            && actions().all(is_allowed)
             && is_reliable(&scenario.network)
             && is_reliable(&scenario.client_network)
             && (scenario.disk.slow, scenario.order) == (0, Order::Independent)
@@ -212,7 +212,7 @@ impl World {
         self.observe_capacity_change();
     }
 
-    /// Records the end of a load's operation or of a probe.
+    /// Records the end of a probe, or of an operation from a `load` line.
     pub(super) fn observe_completion(&mut self, position: usize, done: bool) {
         let OperationRecord { origin, request, .. } = &self.records[position];
         if *origin == Origin::Load {
@@ -279,9 +279,9 @@ impl World {
     /// unfinished snapshot.
     fn is_disk_behind(&self, id: NodeId) -> bool {
         let Overload { changed, snapshots, .. } = &self.overload;
-        let has_work =
+        let has_leftover_work =
             |at| self.now() < at + self.timeouts(RAMP_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at);
-        self.processes[usize::from(id.0)].impairment.throughput > 0 || changed.is_some_and(has_work)
+        self.processes[usize::from(id.0)].impairment.throughput > 0 || changed.is_some_and(has_leftover_work)
     }
 
     /// Reports the loss of a leader, session or lease as a violation, if load is the only disturbance.
@@ -394,8 +394,8 @@ impl World {
     fn check_goodput(&mut self, interval: Span) {
         let (now, (end, offered, value), done) = (self.now(), self.overload.load, self.overload.done);
         let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_the_only_disturbance() && now < end);
-        let limited = leader.map(|leader| (leader, self.bottleneck(leader)));
-        let Some((leader, rate)) = limited.filter(|(_, rate)| (1..=offered).contains(rate)) else {
+        let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(leader)));
+        let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=offered).contains(rate)) else {
             return self.overload.measurement = None;
         };
         let (ramp, measured, disk) =
@@ -407,7 +407,7 @@ impl World {
         }
         let node = self.processes[usize::from(leader.0)].node.as_ref();
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
-        measurement.capacity += bytes_in(interval, rate) / if has_learner { SHARE_BESIDE_LEARNER } else { 1 };
+        measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
         if now >= measurement.from + Span(measured.0 / 2) {
             measurement.standing_queue =
                 measurement.standing_queue.min(node.map_or(0, |node| node.queued_bytes() as u64));
@@ -417,9 +417,9 @@ impl World {
         }
         // Snapshots use part of a disk's throughput.
         let snapshots = measurement.snapshots.values().max().copied().unwrap_or(0);
-        let left = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
+        let disk_capacity = if disk == 0 { u64::MAX } else { bytes_in(measured, disk).saturating_sub(snapshots) };
         let (capacity, moved, standing_queue) =
-            (measurement.capacity.min(left), done - measurement.done, measurement.standing_queue);
+            (measurement.capacity.min(disk_capacity), done - measurement.done, measurement.standing_queue);
         *measurement = new(now);
         self.outcome.checks.count(Oracle::Goodput);
         if 2 * (moved + value) < capacity {
@@ -434,14 +434,14 @@ impl World {
 
     fn check_resumption(&mut self) {
         let now = self.now();
-        let is_narrow = self.processes.iter().any(|item| item.impairment.bandwidth + item.impairment.throughput > 0);
+        let is_throttled = self.processes.iter().any(|item| item.impairment.bandwidth + item.impairment.throughput > 0);
         let running: NodeSet = self.processes.iter().filter(|item| item.is_running()).map(|item| item.id).collect();
         let quorums = self.latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
         match self.overload.backlog {
-            Backlog::Grows if now >= self.overload.load.0 && !is_narrow && can_serve => {
-                let (bytes, takes) = self.backlog();
-                let until = now + self.timeouts(RESUME_TIMEOUTS) + takes.times(2);
+            Backlog::Grows if now >= self.overload.load.0 && !is_throttled && can_serve => {
+                let (bytes, drain_time) = self.backlog();
+                let until = now + self.timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
                 self.overload.backlog = Backlog::Drains { since: now, until, bytes };
             }
             Backlog::Drains { since, until, bytes } if now > until => {
@@ -464,8 +464,8 @@ impl World {
     fn backlog(&self) -> (u64, Span) {
         let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
         let Overload { begun, ended, done, has_crashed, .. } = self.overload;
-        let (waiting, lacking) = (begun.saturating_sub(ended), if has_crashed { done } else { 0 });
-        (waiting + lacking, time_for(waiting, rate).min(deadline) + time_for(lacking, rate))
+        let (waiting, catch_up) = (begun.saturating_sub(ended), if has_crashed { done } else { 0 });
+        (waiting + catch_up, time_for(waiting, rate).min(deadline) + time_for(catch_up, rate))
     }
 
     /// Whether bytes might be queued somewhere, so that the bounds of the availability oracle do not hold.

@@ -36,7 +36,7 @@ pub struct Plan {
     /// Two bit sets of the event kinds that lines wait for. The first is for lines that act after the event, the second
     /// for lines that act before it.
     wanted: [u128; 2],
-    /// A bit set of the event kinds to record regardless of any line.
+    /// A bit set of the event kinds to record even if no line waits for them.
     seen: u128,
 }
 
@@ -103,11 +103,11 @@ impl Plan {
                 return true;
             }
             waiting.seen += 1;
-            let now = waiting.seen == trigger.nth;
-            if now {
+            let fires = waiting.seen == trigger.nth;
+            if fires {
                 lines.push((waiting.line, trigger.clone()));
             }
-            !now
+            !fires
         });
         if !lines.is_empty() {
             self.update_wanted();
@@ -117,14 +117,14 @@ impl Plan {
 
     /// The lines triggered by the end of a client's operation.
     pub fn ended(&mut self, client: u8, number: u32) -> Vec<usize> {
-        let (now, later) = self.after.iter().partition(|after| (after.0, after.1) == (client, number));
-        self.after = later;
-        let now: Vec<(u8, u32, usize)> = now;
-        now.into_iter().map(|after| after.2).collect()
+        let (fired, pending) = self.after.iter().partition(|after| (after.0, after.1) == (client, number));
+        self.after = pending;
+        let fired: Vec<(u8, u32, usize)> = fired;
+        fired.into_iter().map(|after| after.2).collect()
     }
 
     fn update_wanted(&mut self) {
-        // Recorded events are seen before they take effect.
+        // Events are recorded before they take effect.
         self.wanted = [0, self.seen];
         for WaitingLine { trigger, .. } in &self.waiting {
             self.wanted[usize::from(trigger.before)] |= bit(trigger.event);
@@ -133,12 +133,13 @@ impl Plan {
 }
 
 fn matches(trigger: &Trigger, event: &ProtocolEvent, leads: bool) -> bool {
-    let who = match trigger.who {
+    let node_matches = match trigger.who {
         NodeSelector::Node(node) => node == event.node,
         NodeSelector::Any => true,
         NodeSelector::Leader => leads,
     };
-    who && trigger.event == event.kind
+    node_matches
+        && trigger.event == event.kind
         && trigger.index.is_none_or(|index| event.index == Some(Index(index)))
         && trigger.view.is_none_or(|view| event.view == Some(view))
         && trigger.peer.is_none_or(|peer| event.peer == Some(peer))

@@ -25,7 +25,7 @@ pub struct Process {
     pub clock: Clock,
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
-    /// The highest level that the member's program supports.
+    /// The highest level that the member's binary supports.
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
@@ -45,7 +45,7 @@ pub struct Process {
     pub timer: Option<(Handle, Time)>,
     /// The effects of faults that end when the member heals.
     pub impairment: Impairment,
-    /// Set if a disk operation failed in this incarnation, which entitles the node to stop itself. The inner value is
+    /// Set if a disk operation failed in this incarnation, which allows the node to stop itself. The inner value is
     /// the time until the restart.
     pub failed: Option<Option<Span>>,
     /// Set if an orderly shutdown was requested. The inner value is the time until the restart.
@@ -58,7 +58,7 @@ pub struct Process {
     pub peer_incarnations: Vec<Incarnation>,
     /// The incarnation in which its data directory was copied.
     pub copied: Option<Incarnation>,
-    /// Whether its disk is in the latest state or an old copy.
+    /// Whether its disk is current or is an old copy.
     pub disk_version: DiskVersion,
     /// Whether the machine is a spare: it has no disk of the cluster yet, or its member was removed and has stopped.
     pub is_spare: bool,

@@ -20,15 +20,15 @@ const REBUILD_PPM: u32 = 100_000;
 
 impl World {
     /// Whether this run includes the rebuild check. Runs in which a disk might lose records undetectably are excluded.
-    fn rebuilds(&self) -> bool {
-        let misleads = |action: &Action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_));
-        !self.scenario.plan.iter().any(|line| misleads(&line.action))
+    fn checks_rebuild(&self) -> bool {
+        let hides_loss = |action: &Action| matches!(action, Action::Lie(_) | Action::RestoreDisk(_));
+        !self.scenario.plan.iter().any(|line| hides_loss(&line.action))
             && self.choose.chance(REBUILD_PPM, Stream::Sample, &[3])
     }
 
     /// Reads the disks of running members, which are not sealed.
     pub(super) fn read_unsealed_disks(&mut self) {
-        if self.rebuilds() {
+        if self.checks_rebuild() {
             let everyone = self.processes.iter().map(|process| process.id).collect();
             self.unsealed_recovery = Some(self.read_disks(everyone));
         }
@@ -36,13 +36,13 @@ impl World {
 
     /// Stops all members, seals and reads some disks, and checks the recovered state.
     pub(super) fn rebuild(&mut self) {
-        if let Some(mut early) = self.unsealed_recovery.take() {
+        if let Some(mut unsealed) = self.unsealed_recovery.take() {
             // Batches that were not chosen when the disks were read may have been replaced since, so only the final
             // result is checked.
-            while early.execute_next().is_some() {}
-            self.check_recovered_state(early);
+            while unsealed.execute_next().is_some() {}
+            self.check_recovered_state(unsealed);
         }
-        if !self.rebuilds() || !self.is_bootstrapped() {
+        if !self.checks_rebuild() || !self.is_bootstrapped() {
             return;
         }
         self.stop_all_disks();
@@ -67,11 +67,11 @@ impl World {
     /// Applies either a process crash or a power loss to all disks, chosen at random.
     fn stop_all_disks(&mut self) {
         let choose = self.choose;
-        let is_power = choose.chance(500_000, Stream::Sample, &[5]);
+        let is_power_loss = choose.chance(500_000, Stream::Sample, &[5]);
         for process in &mut self.processes {
             let is_lost = |rng_key: [u64; 4]| choose.chance(500_000, Stream::WriteEffect, &rng_key);
             let id = process.id;
-            if is_power {
+            if is_power_loss {
                 process.disk.crash_power(|unsynced| match is_lost(Self::unsynced_key(id, unsynced)) {
                     true => Persistence::Lost,
                     false => Persistence::Kept,
@@ -90,9 +90,9 @@ impl World {
         for id in nodes.iter() {
             let service = self.subject.as_ref().map_or_else(AnyService::default, |subject| subject.service.clone());
             let disk = &mut self.processes[usize::from(id.0)].disk;
-            if let Ok(remains) = SurvivingDisk::read(&config.configuration, &config.options, service, disk)
-                && remains.identity.bootstrapped.is_some()
-                && let Err(why) = recovery.add(remains)
+            if let Ok(survivor) = SurvivingDisk::read(&config.configuration, &config.options, service, disk)
+                && survivor.identity.bootstrapped.is_some()
+                && let Err(why) = recovery.add(survivor)
             {
                 self.report_violation(Oracle::Recovery, format!("the disk of {id} does not fit the others: {why}"));
                 break;

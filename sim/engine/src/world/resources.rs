@@ -19,12 +19,12 @@ const SECOND: u128 = 1_000_000_000;
 /// The size in bytes of a frame without its payloads.
 const FRAME_OVERHEAD: u64 = 40;
 
-/// The time that `bytes` take at a rate.
+/// The time needed to transfer `bytes` at `rate`.
 pub(super) fn time_for(bytes: u64, rate: u64) -> Span {
     Span((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
 }
 
-/// The number of bytes that pass in this time at this rate.
+/// The number of bytes transferred in `time` at `rate`.
 pub(super) fn bytes_in(time: Span, rate: u64) -> u64 {
     (u128::from(time.0) * u128::from(rate) / SECOND) as u64
 }
@@ -85,8 +85,8 @@ impl Resources {
 impl World {
     /// The current bandwidth of a link, in bytes per second.
     pub(super) fn bandwidth(&self, (from, to): (u8, u8)) -> u64 {
-        let narrow = |end: u8| self.processes.get(usize::from(end)).map(|process| process.impairment.bandwidth);
-        match (narrow(from), narrow(to)) {
+        let throttle = |end: u8| self.processes.get(usize::from(end)).map(|process| process.impairment.bandwidth);
+        match (throttle(from), throttle(to)) {
             (Some(from), Some(to)) => lowest_rate([self.scenario.network.bandwidth, from, to]),
             _ => self.scenario.client_network.bandwidth,
         }
@@ -114,9 +114,9 @@ impl World {
     /// Like [`World::depart`], but without the limit of the send buffer. Used for bytes that the send window has
     /// already limited.
     pub(super) fn occupy(&mut self, link: (u8, u8), bytes: u64) -> Time {
-        let (now, takes) = (self.now(), time_for(bytes, self.bandwidth(link)));
+        let (now, transfer_time) = (self.now(), time_for(bytes, self.bandwidth(link)));
         let drained_at = &mut self.resources.links[usize::from(link.0) * self.resources.ends + usize::from(link.1)];
-        *drained_at = now.max(*drained_at) + takes;
+        *drained_at = now.max(*drained_at) + transfer_time;
         *drained_at
     }
 
@@ -147,7 +147,7 @@ impl World {
         self.queue.put(transferred_at + latency, Class::Ready, Scheduled::DiskDone { node, op });
     }
 
-    /// Passes a message to a member as soon as its processor has spent the processing time on it.
+    /// Queues a message for a member's processor. The member receives it once its processing time has elapsed.
     #[inline]
     pub(super) fn enqueue_for_processor(&mut self, from: u8, to: NodeId, item: Scheduled) {
         if !self.scenario.processor.is_finite() || !self.processes[usize::from(to.0)].is_running() {
@@ -160,11 +160,11 @@ impl World {
         };
         let cost = self.scenario.processor.message + time_for(bytes, self.scenario.processor.throughput);
         let inbox = &mut self.resources.processors[usize::from(to.0)];
-        let clock = inbox.current.as_ref().map_or(Span::ZERO, |(key, _)| *key);
-        let share = inbox.shares.entry(from).or_insert(clock);
-        *share = clock.max(*share) + cost;
+        let virtual_now = inbox.current.as_ref().map_or(Span::ZERO, |(key, _)| *key);
+        let virtual_finish = inbox.shares.entry(from).or_insert(virtual_now);
+        *virtual_finish = virtual_now.max(*virtual_finish) + cost;
         inbox.arrivals += 1;
-        inbox.waiting.insert((*share, inbox.arrivals), (cost, item));
+        inbox.waiting.insert((*virtual_finish, inbox.arrivals), (cost, item));
         if inbox.current.is_none() {
             self.process_next(to);
         }

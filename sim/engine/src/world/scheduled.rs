@@ -157,7 +157,7 @@ pub enum Scheduled {
         /// The node whose event triggered the line.
         it: Option<NodeId>,
     },
-    /// The downtime of a node is over: the node starts if `incarnation` is still its latest one. Incarnation zero
+    /// A node's downtime ends: the node starts if `incarnation` is still its latest one. Incarnation zero
     /// stands for the first start.
     Start {
         node: NodeId,
@@ -171,7 +171,7 @@ pub enum Scheduled {
 }
 
 impl Scheduled {
-    /// A word that identifies this item in the run's digest. Message contents are left out: they follow from the nodes'
+    /// A hash that identifies this item in the run's digest. Message contents are left out: they follow from the nodes'
     /// behaviour, and the digest includes state hashes whenever batches are applied.
     pub fn word(&self) -> u64 {
         let (kind, a, b) = match self {

@@ -38,8 +38,8 @@ impl World {
         self.settled = Some(self.now() + self.scenario.cluster.options.election_timeout);
     }
 
-    /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because a late result does
-    /// no harm.
+    /// Whether the stable members have repaired themselves. Checked only once per heartbeat, because noticing it late
+    /// does no harm.
     pub(super) fn is_repaired(&mut self) -> bool {
         let now = self.now();
         if self.settled.is_some_and(|settled| now < settled) {
@@ -59,11 +59,11 @@ impl World {
         let is_leader_in_core = !self.leader_is_cut_off();
         let last_epoch = self.last_epoch();
         let longest_lease = LEASE_MAX.max(self.scenario.workload.lease);
-        let mut first: Option<Index> = None;
+        let mut first_commit_index: Option<Index> = None;
         for id in core.iter() {
             let Some(node) = &self.processes[usize::from(id.0)].node else { return Some(format!("{id} is down")) };
             let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
-            let common = *first.get_or_insert(commit_index);
+            let common = *first_commit_index.get_or_insert(commit_index);
             // A repair may need new entries. A leader proposes them only for a reachable voter.
             let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
             let leader = self.resolve(Target::Leader, None);
@@ -98,25 +98,26 @@ impl World {
         ttl.times(EXPIRY_DIVISOR) <= within
     }
 
-    /// Crashes one more stable member. If the leader is a stable member, it is picked directly with probability 1/2.
+    /// Crashes one more stable member. With probability 1/2 it is the leader, if stable; else a random one.
     pub(super) fn crash_once_more(&mut self) {
         let core = self.budget.core();
-        let draw = |most: u64, word| self.choose.between(0, most, Stream::LastCrash, &[word]);
+        let draw = |max: u64, rng_key| self.choose.between(0, max, Stream::LastCrash, &[rng_key]);
         let leader = self.resolve(Target::Leader, None).filter(|leader| core.contains(*leader) && draw(1, 0) == 0);
-        let any = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
-        let node = leader.unwrap_or(any);
+        let random_member = core.iter().nth(draw(core.len() as u64 - 1, 1) as usize).expect("a core has members");
+        let node = leader.unwrap_or(random_member);
         // A client notices a power loss only when an attempt times out, so that timeout must be short enough.
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         let power = draw(1, 2) == 0 && self.scenario.cluster.client_retry.times(EXPIRY_DIVISOR) <= within;
         let restart_after = Some(Span(draw(self.scenario.cluster.options.election_timeout.0 * 2, 3)));
         // The member stays down only if every client knows another stable member, because a client could not learn of
         // one otherwise.
-        let known = |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
-        let leaves = self.clients.iter().all(known) && self.budget.leave(node);
+        let knows_another =
+            |client: &SimClient| client.members.iter().any(|other| *other != node && core.contains(*other));
+        let stays_down = self.clients.iter().all(knows_another) && self.budget.leave(node);
         self.outcome.counters.count(Counter::LastCrashes);
         if self.listener.is_some() {
             self.trace(TraceEvent::Crashed { node, power });
         }
-        self.stop(node, power, restart_after.filter(|_| !leaves));
+        self.stop(node, power, restart_after.filter(|_| !stays_down));
     }
 }

@@ -35,7 +35,7 @@ fn reused_world_is_deterministic() {
     for seed in 0..6 {
         let scenario = generate(Profile::Swarm, seed);
         let first = run(&scenario);
-        assert_eq!(first, world.run(&scenario), "seed {seed} in a used world");
+        assert_eq!(first, world.run(&scenario), "seed {seed} in a reused world");
     }
 }
 
@@ -44,7 +44,7 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
     let untraced = run(&calm());
     let (traced, trace) = trace_of(&calm());
     assert_eq!(traced, untraced);
-    let count = |is: fn(&TraceEvent) -> bool| trace.iter().filter(|event| is(event)).count() as u64;
+    let count = |wanted: fn(&TraceEvent) -> bool| trace.iter().filter(|event| wanted(event)).count() as u64;
     let sent = count(|event| matches!(event, TraceEvent::Sent { .. }));
     let [delivered, lost] = [
         count(|event| matches!(event, TraceEvent::Delivered { .. })),
@@ -69,7 +69,7 @@ fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
                 TraceEvent::Delivered { message_id }
                 | TraceEvent::Lost { message_id, .. }
                 | TraceEvent::Held { message_id } => {
-                    assert!(sent.contains(message_id), "{event}, and was never sent");
+                    assert!(sent.contains(message_id), "{event}, but it was never sent");
                 }
                 _ => assert!(!event.to_string().is_empty()),
             }
@@ -93,13 +93,13 @@ fn different_seeds_give_different_digests() {
 }
 
 /// Runs a scenario with the given plan lines.
-fn planned(lines: &str) -> Outcome {
+fn run_plan(lines: &str) -> Outcome {
     let text = format!("ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n{lines}\nrun 2s\n");
     run(&text.parse().unwrap_or_else(|error| panic!("{error}\n{text}")))
 }
 
 fn check(lines: &str, counters: &[(Counter, u64)]) -> Outcome {
-    let outcome = planned(lines);
+    let outcome = run_plan(lines);
     assert_eq!(outcome.violation, None, "{lines}");
     assert!(outcome.fired.iter().all(|fired| *fired), "{lines}: {:?}", outcome.fired);
     for (counter, expected) in counters {
@@ -141,7 +141,7 @@ fn each_kind_of_fault_is_injected_and_counted() {
 
 #[test]
 fn reconfigure_retries_until_the_target_epoch() {
-    let once = planned("at 1ms change leader window=2");
+    let once = run_plan("at 1ms change leader window=2");
     assert_eq!(once.counters.get(Counter::ChangesCommitted), 0, "nobody leads yet");
     check("at 1ms reconfigure until=1 every=50ms window=2", &[(Counter::ChangesCommitted, 1)]);
     check("at 1ms reconfigure until=3 every=50ms window=2", &[(Counter::ChangesCommitted, 3)]);
@@ -152,7 +152,7 @@ fn a_clogged_link_delivers_in_order_and_at_once() {
     // Every leader sends to both other members. The links of n0 are clogged from 1200 to 1300 ms.
     let text = "ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n\
                 at 1200ms clog n0>n1 n1>n0 n0>n2 n2>n0 c0>n0 n0>c0 for=100ms\nrun 2s\n";
-    let (mut sent, mut stuck, mut taken) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut sent, mut stuck, mut delivered) = (Vec::new(), Vec::new(), Vec::new());
     let scenario = text.parse().unwrap();
     let (events, outcome) =
         World::default().listen(&scenario, Vec::new(), |all, time, event: &TraceEvent| all.push((time, event.clone())));
@@ -163,30 +163,30 @@ fn a_clogged_link_delivers_in_order_and_at_once() {
             TraceEvent::Stuck { message_id } => stuck.push(message_id),
             TraceEvent::Delivered { message_id } if stuck.contains(&message_id) => {
                 assert_eq!(time, Time(1_300_000_000));
-                taken.push(message_id);
+                delivered.push(message_id);
             }
             _ => {}
         }
     }
-    assert!(taken.len() > 3, "{taken:?}");
+    assert!(delivered.len() > 3, "{delivered:?}");
     assert_eq!(outcome.counters.get(Counter::MessagesStuck), stuck.len() as u64);
-    let on = |messages: &[MessageId], link| -> Vec<MessageId> {
-        let of = |message_id: &MessageId| sent.iter().find(|(name, _)| name == message_id).expect("it was sent").1;
-        messages.iter().copied().filter(|message_id| of(message_id) == link).collect()
+    let on_link = |messages: &[MessageId], link| -> Vec<MessageId> {
+        let link_of = |message_id: &MessageId| sent.iter().find(|(id, _)| id == message_id).expect("it was sent").1;
+        messages.iter().copied().filter(|message_id| link_of(message_id) == link).collect()
     };
     for (_, link) in &sent {
-        assert!(on(&taken, *link).is_sorted(), "{link:?}");
+        assert!(on_link(&delivered, *link).is_sorted(), "{link:?}");
     }
 }
 
 #[test]
 fn a_clog_affects_only_held_messages_and_ends_with_heal_or_the_safety_phase() {
-    let before = check("at 1200ms heal", &[(Counter::MessagesStuck, 0)]);
+    let baseline = check("at 1200ms heal", &[(Counter::MessagesStuck, 0)]);
     let healed = check("at 1200ms clog n0>n1 n1>n0\nat 1300ms heal", &[(Counter::LinksClogged, 1)]);
-    let kept = check("at 1200ms clog n0>n1 n1>n0", &[(Counter::LinksClogged, 1)]);
+    let unhealed = check("at 1200ms clog n0>n1 n1>n0", &[(Counter::LinksClogged, 1)]);
     let stuck = |outcome: &Outcome| outcome.counters.get(Counter::MessagesStuck);
-    assert!(0 < stuck(&healed) && stuck(&healed) < stuck(&kept));
-    assert_ne!(before.digest, healed.digest);
+    assert!(0 < stuck(&healed) && stuck(&healed) < stuck(&unhealed));
+    assert_ne!(baseline.digest, healed.digest);
 }
 
 #[test]
@@ -204,13 +204,13 @@ fn forward_clock_jump_starts_a_pre_vote_and_backward_jump_delays_it() {
     assert!(pre_votes("at 1200ms jump n0 2s\nat 1200ms jump n1 2s\nat 1200ms jump n2 2s") > calm);
     // No messages arrive, and for half a second no clock advances.
     let cut = "at 1200ms cut n0>n1 n1>n0 n0>n2 n2>n0 n1>n2 n2>n1 for=600ms";
-    let still: String = (0..3).map(|node| format!("\nat 1200ms jump n{node} -700ms")).collect();
-    assert!(pre_votes(&format!("{cut}{still}")) < pre_votes(cut));
+    let freeze_clocks: String = (0..3).map(|node| format!("\nat 1200ms jump n{node} -700ms")).collect();
+    assert!(pre_votes(&format!("{cut}{freeze_clocks}")) < pre_votes(cut));
 }
 
 #[test]
 fn a_clock_jump_of_a_single_member_moves_log_time_and_ends_sessions() {
-    let run_of = |line: &str, liveness: &str| {
+    let expired_sessions = |line: &str, liveness: &str| {
         let text = format!(
             "ios-scenario 1\ncluster nodes=1 session_ttl=1s\nseed 3\nworkload ops=30 think=0s..200ms\n{line}\nrun 2s\n\
              liveness {liveness}\n"
@@ -220,9 +220,9 @@ fn a_clock_jump_of_a_single_member_moves_log_time_and_ends_sessions() {
         outcome.counters.get(Counter::SessionsExpired)
     };
     for (line, expired) in [("at 1200ms heal", 0), ("at 1200ms jump n0 30s", 2), ("at 1200ms jump n0 -30s", 0)] {
-        assert_eq!(run_of(line, "off"), expired, "{line}");
+        assert_eq!(expired_sessions(line, "off"), expired, "{line}");
         // Healing restores the clock even if it is frozen, and every session expires in the silent phase.
-        assert!(run_of(line, "within=20s") >= 2, "{line}");
+        assert!(expired_sessions(line, "within=20s") >= 2, "{line}");
     }
 }
 
@@ -267,7 +267,7 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     let lines = [core, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(CopiesKnown, 1), (CopiesTurnedAway, 1), (OpensRefused, 1)]);
     // The restore is refused: the others have seen the incarnation that would start from the copy, but no later one.
-    let outcome = planned(&[core, copy, restarts[0], restore].join("\n"));
+    let outcome = run_plan(&[core, copy, restarts[0], restore].join("\n"));
     assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
 }
 
@@ -284,7 +284,7 @@ fn detects_start_from_rejected_old_copy() {
 fn a_full_disk_still_accepts_writes_to_allocated_space() {
     use Counter::*;
     // With small segments n1 soon needs another one, falls behind, and catches up once there is space.
-    let filled = |lines: &str| {
+    let counters_of = |lines: &str| {
         let cluster = "cluster clients=2 segment_records=16 segment_bytes=700000 snapshot_interval=4";
         let text = format!(
             "ios-scenario 1\nexpect ok\n{cluster}\nseed 3\nworkload ops=400 think=1ms..5ms\n{lines}\nrun 3s\n\
@@ -294,21 +294,21 @@ fn a_full_disk_still_accepts_writes_to_allocated_space() {
         assert_eq!(outcome.violation, None, "{lines}");
         outcome.counters
     };
-    let counters = filled("at 1200ms full n1 for=1200ms");
+    let counters = counters_of("at 1200ms full n1 for=1200ms");
     assert!(counters.get(FilesWithoutRoom) > 1 && counters.get(Fenced) == 0, "{counters:?}");
     // A leader without space for new entries steps down.
-    let counters = filled("at 1200ms full leader for=2s");
+    let counters = counters_of("at 1200ms full leader for=2s");
     assert!(counters.get(ViewChanges) >= 2 && counters.get(Fenced) == 0);
     // A member that is asked to stop does not wait for space, and comes back when space is free again.
-    let counters = filled("at 1200ms full n1 for=1500ms\nat 1900ms stop n1 for=300ms");
+    let counters = counters_of("at 1200ms full n1 for=1500ms\nat 1900ms stop n1 for=300ms");
     assert!(counters.get(Stops) == 1 && counters.get(Restarts) > 0);
     // Each incarnation begins with a segment of its own, and waits until there is space for it.
-    let counters = filled("at 1200ms full n1 for=600ms\nat 1300ms crash n1 process for=10ms");
+    let counters = counters_of("at 1200ms full n1 for=600ms\nat 1300ms crash n1 process for=10ms");
     assert!(counters.get(FilesWithoutRoom) > 1 && counters.get(Fenced) == 0 && counters.get(Restarts) == 1);
     // Nothing is stored on blocked disks, and the cluster resumes when they are unblocked.
     for nodes in [&["n1"][..], &["leader"], &["n0", "n1", "n2"]] {
         let lines: Vec<_> = nodes.iter().map(|node| format!("at 1200ms full {node} blocked for=1s")).collect();
-        assert_eq!(filled(&lines.join("\n")).get(Fenced), 0);
+        assert_eq!(counters_of(&lines.join("\n")).get(Fenced), 0);
     }
 }
 
@@ -317,7 +317,7 @@ fn detects_missed_liveness_deadline() {
     // The stable members are healed, but their links cannot deliver an answer in so short a time.
     let mut scenario = calm();
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::micros(10) };
-    let violation = run(&scenario).violation.expect("nothing gets done in no time");
+    let violation = run(&scenario).violation.expect("the deadline is too short for any answer");
     assert_eq!(violation.oracle, Oracle::Liveness);
 }
 
@@ -336,8 +336,8 @@ fn detects_stable_members_that_do_not_converge() {
 
 /// One stable member loses its state.
 fn lose_member_state(world: &mut World) {
-    let one = world.budget.core().iter().next().expect("a core has members");
-    world.processes[usize::from(one.0)].node = None;
+    let member = world.budget.core().iter().next().expect("a core has members");
+    world.processes[usize::from(member.0)].node = None;
 }
 
 #[test]
@@ -364,7 +364,7 @@ fn detects_unrestorable_backup() {
     let (mut world, id) = started_world();
     world.begin_backup(id);
     let ClientRequest { tag, body: Body::Admin(Admin::Snapshot { .. }), .. } =
-        world.snapshot_request(id).expect("it runs")
+        world.snapshot_request(id).expect("the member is running")
     else {
         unreachable!()
     };
@@ -432,7 +432,7 @@ fn node_opens_with_one_damaged_identity_slot_but_not_with_six() {
 
 #[test]
 fn detects_failed_encoding_round_trip() {
-    // A message that names this many disks is too large for a frame.
+    // A message that lists 2^20 disks is too large for a frame.
     for (disks, expected) in [(3, None), (1 << 20, Some(Oracle::Encoding))] {
         let (mut world, n0) = started_world();
         world.encoder = Some(Encoder::default());
@@ -503,7 +503,7 @@ fn members_reconnect_after_damaged_frames() {
     assert!(damaged > 20, "{damaged} frames");
     assert!(count(|event| matches!(event, TraceEvent::Link { up: false, .. })) > 10, "links break");
     assert!(count(|event| matches!(event, TraceEvent::Broken { .. })) > 0, "connections break");
-    assert!(outcome.counters.get(Counter::Answered) > 200, "and others are made");
+    assert!(outcome.counters.get(Counter::Answered) > 200, "clients reconnect and get answers");
 }
 
 #[test]
@@ -528,18 +528,18 @@ fn history_check_detects_unwritten_value() {
 fn swarm_seeds_inject_every_kind_of_fault() {
     let mut counters = crate::outcome::Counters::default();
     let mut world = World::default();
-    let mut never = Vec::new();
+    let mut never_injected = Vec::new();
     for seed in 0..2000 {
         let outcome = world.run(&generate(Profile::Swarm, seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         counters.merge(&outcome.counters);
         let faults = counters.iter().filter(|(counter, _)| counter.kind() == crate::outcome::CounterKind::Fault);
-        never = faults.filter(|(_, count)| *count == 0).map(|(counter, _)| counter.name()).collect();
-        if never.is_empty() {
+        never_injected = faults.filter(|(_, count)| *count == 0).map(|(counter, _)| counter.name()).collect();
+        if never_injected.is_empty() {
             return;
         }
     }
-    panic!("never injected: {never:?}");
+    panic!("never injected: {never_injected:?}");
 }
 
 /// Covers every pair of quorum sizes whose quorums intersect, for one to seven members, each under a swarm plan for
@@ -554,7 +554,7 @@ fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
         for (q2, q1) in pairs {
             let mut scenario = seeds
                 .find(|scenario| (scenario.cluster.nodes, scenario.cluster.spares) == (nodes, 0))
-                .expect("seeds do not end");
+                .expect("the seed iterator is infinite");
             let (replication, recovery) = (u32::from(q2), u32::from(q1));
             scenario.cluster.quorum =
                 QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2: replication, phase1: recovery };

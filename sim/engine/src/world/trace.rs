@@ -32,7 +32,7 @@ impl World {
     }
 
     /// Converts an endpoint number of the network to an [`Endpoint`].
-    fn end(&self, number: u8) -> Endpoint {
+    fn endpoint(&self, number: u8) -> Endpoint {
         let nodes = self.scenario.cluster.nodes;
         if number < nodes { Endpoint::Node(NodeId(number)) } else { Endpoint::Client(number - nodes) }
     }
@@ -52,7 +52,7 @@ impl World {
             false if self.network.is_blocked(from, to) => Loss::CutOff,
             false => Loss::Dropped,
         };
-        self.trace(TraceEvent::Sent { message_id, from: self.end(from), to: self.end(to), subject, text });
+        self.trace(TraceEvent::Sent { message_id, from: self.endpoint(from), to: self.endpoint(to), subject, text });
         match copies {
             _ if arrivals.damage.is_some() => self.trace(TraceEvent::Lost { message_id, why: Loss::Damaged }),
             0 => self.trace(TraceEvent::Lost { message_id, why }),
@@ -115,8 +115,8 @@ impl World {
     #[cold]
     pub(super) fn trace_connection(&mut self, connection: Option<ConnectionId>) {
         if let Some(connection) = connection {
-            let current = self.connections[connection.0 as usize];
-            self.trace(TraceEvent::Connected { client: current.client.0, node: current.node.0 });
+            let opened = self.connections[connection.0 as usize];
+            self.trace(TraceEvent::Connected { client: opened.client.0, node: opened.node.0 });
         }
     }
 
@@ -177,7 +177,7 @@ impl World {
 
     #[cold]
     pub(super) fn trace_block(&mut self, block: BlockId) {
-        let links = self.network.blocked_by(block).map(|(from, to)| (self.end(from), self.end(to))).collect();
+        let links = self.network.blocked_by(block).map(|(from, to)| (self.endpoint(from), self.endpoint(to))).collect();
         self.trace(if self.network.clogs(block) {
             TraceEvent::Clogged { block, links }
         } else {
@@ -187,8 +187,9 @@ impl World {
 
     #[cold]
     pub(super) fn trace_priorities(&mut self) {
-        let behind = self.network.ranked().map(|((from, to), by)| ((self.end(from), self.end(to)), by)).collect();
-        self.trace(TraceEvent::PrioritiesChanged { behind });
+        let delays =
+            self.network.ranked().map(|((from, to), by)| ((self.endpoint(from), self.endpoint(to)), by)).collect();
+        self.trace(TraceEvent::PrioritiesChanged { behind: delays });
     }
 
     /// Traces that an item waits on a clogged link.

@@ -61,7 +61,7 @@ pub enum Loss {
     Damaged,
 }
 
-/// The description of a member's fault, or of its end.
+/// Describes the start or the end of a member's fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FaultText {
     /// One or a few words for a diagram.
@@ -220,7 +220,7 @@ pub enum TraceEvent {
     },
 
     // ---- Faults.
-    /// A line of the plan acts. Its effects follow.
+    /// A line of the plan acts. The next events show its effects.
     Acted {
         /// The line's position in the plan.
         line: usize,
@@ -254,7 +254,7 @@ pub enum TraceEvent {
     ClogEnded {
         block: BlockId,
     },
-    /// New priorities of messages apply.
+    /// The message priorities have changed.
     PrioritiesChanged {
         /// The extra delay of each listed link; all others have none.
         behind: Vec<((Endpoint, Endpoint), Span)>,
@@ -292,7 +292,7 @@ pub enum TraceEvent {
         client: u8,
         number: u32,
         outcome: Outcome,
-        /// The reason for an outcome other than done.
+        /// The reason, if the outcome is not `Done`.
         why: Option<String>,
     },
     /// A client reports a trace event of its own, for example that it retries or tries another member.

@@ -19,7 +19,7 @@ use iosdb_store::{Event, Keys, List, Metadata, Pair, Watch};
 use std::collections::BTreeMap;
 
 /// The longest time that a client takes to consume an answer.
-const CONSUMES_WITHIN: Span = Span::millis(20);
+const CONSUME_DELAY_MAX: Span = Span::millis(20);
 
 /// The changes of the store, as reported by the first member that executed them.
 #[derive(Debug)]
@@ -115,12 +115,12 @@ impl ChangeLog {
     }
 
     /// The recorded changes in `from..next` that match a watch.
-    fn wanted(&self, watch: Watch<'_>, from: Revision, next: Revision) -> impl Iterator<Item = &Change> {
+    fn matching(&self, watch: Watch<'_>, from: Revision, next: Revision) -> impl Iterator<Item = &Change> {
         let first = self.changes.partition_point(|change| change.revision < from);
         let changes = self.changes[first..].iter().take_while(move |change| change.revision < next);
         changes.filter(move |change| {
-            let kind = if change.deleted { !watch.no_deletes } else { !watch.no_puts };
-            kind && watch.keys.contains(&change.after.key)
+            let wants_kind = if change.deleted { !watch.no_deletes } else { !watch.no_puts };
+            wants_kind && watch.keys.contains(&change.after.key)
         })
     }
 
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// The next changes that a member has executed and that are not recorded.
+    /// The next changes that a member has executed and that are not recorded yet.
     fn new_changes(&mut self, id: NodeId) -> Option<Vec<u8>> {
         let store = self.processes[usize::from(id.0)].node.as_ref()?.service().store()?;
         if store.revision() < self.change_log.next {
@@ -193,7 +193,7 @@ impl World {
         self.check_ledger(id, events);
     }
 
-    /// Lets a new client process begin its watches.
+    /// Schedules the watches of a new client process.
     pub(super) fn begin_watches(&mut self, client_id: u8) {
         let incarnation = self.clients[usize::from(client_id)].incarnation;
         for number in 0..self.scenario.workload.watches {
@@ -242,27 +242,27 @@ impl World {
         let from = std::mem::replace(reached, next);
         let filter = Watch::from_bytes(request).expect("the client has sent a valid watch");
         let got: Vec<Change> = List::new(payload).items().map(Change::of).collect();
-        let mut expected: Vec<Change> = self.change_log.wanted(filter, from, next).cloned().collect();
+        let mut expected: Vec<Change> = self.change_log.matching(filter, from, next).cloned().collect();
         expected.iter_mut().filter(|_| !filter.previous).for_each(|change| change.before = None);
         let in_order = got.is_sorted_by_key(|change| change.revision);
         let mut known = got.clone();
         known.retain(|change| self.change_log.is_known(change.revision));
         expected.retain(|change| self.change_log.is_known(change.revision));
-        let within = got.iter().all(|change| (from..next).contains(&change.revision));
-        if known != expected || !in_order || !within || next < from {
+        let in_range = got.iter().all(|change| (from..next).contains(&change.revision));
+        if known != expected || !in_order || !in_range || next < from {
             let text =
                 format!("c{client_id} gets {got:?} for the revisions from {from} to {next}; they had {expected:?}");
             return self.report_violation(Oracle::Watch, text);
         }
         self.outcome.counters.add(Counter::WatchEvents, got.len() as u64);
         let rng_key = [u64::from(client_id), watch.0, next.0];
-        let ends = !got.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
-        let step = match ends {
+        let should_end = !got.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
+        let step = match should_end {
             true => WatchStep::End { watch },
             false if payload.is_empty() => return,
             false => WatchStep::Consume { watch, bytes: payload.len() },
         };
-        let at = self.now() + self.choose.span((Span::ZERO, CONSUMES_WITHIN), Stream::Watch, &rng_key);
+        let at = self.now() + self.choose.span((Span::ZERO, CONSUME_DELAY_MAX), Stream::Watch, &rng_key);
         self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
     }
 
@@ -276,7 +276,7 @@ impl World {
             WatchEnd::Refused(Refusal::Compacted { oldest }) if *oldest > next && *oldest <= self.change_log.next => {
                 self.outcome.counters.count(Counter::WatchesCompacted);
                 let step = WatchStep::Begin { number: watch.0 as u8, from: *oldest };
-                let at = self.now() + CONSUMES_WITHIN;
+                let at = self.now() + CONSUME_DELAY_MAX;
                 self.queue.put(at, Class::Ready, Scheduled::Watch { client: (client_id, incarnation), step });
             }
             WatchEnd::Closed => {}
@@ -289,12 +289,12 @@ impl World {
 
     /// The clients with a watch that has not yet received all its events.
     pub(super) fn lagging_watchers(&self) -> impl Iterator<Item = u8> {
-        let lacks = |watch: &SimWatch| {
+        let is_lagging = |watch: &SimWatch| {
             let filter = Watch::from_bytes(&watch.request).expect("the client has sent a valid watch");
-            self.change_log.wanted(filter, watch.next, self.change_log.next).next().is_some()
+            self.change_log.matching(filter, watch.next, self.change_log.next).next().is_some()
         };
-        let late = self.clients.iter().filter(move |client| client.watches.values().any(lacks));
-        late.map(|client| client.id)
+        let lagging = self.clients.iter().filter(move |client| client.watches.values().any(is_lagging));
+        lagging.map(|client| client.id)
     }
 }
 

@@ -48,33 +48,33 @@ fn random_request(random: &mut Random) -> Vec<u8> {
         };
         Codec::encode(&operation, &mut bytes);
     }
-    let alone = match random.below(30) {
+    let standalone = match random.below(30) {
         0 | 1 => Operation::Grant { lease: LeaseId(1 + random.below(3)), ttl: Span::secs(1 + random.below(9)) },
         2 => Operation::Revoke { lease: LeaseId(1 + random.below(3)) },
         3 => Operation::Raise { revision: Revision(random.below(400)) },
         _ => return bytes,
     };
-    encode_list(&[alone])
+    encode_list(&[standalone])
 }
 
 /// Restores a snapshot that is taken while the store applies more requests.
-fn restored(store: &mut Harness, random: &mut Random) -> Store {
-    let expected = store.store.clone();
-    let mut copy = store.store.blank();
-    store.store.snapshot_begin();
+fn snapshot_and_restore(harness: &mut Harness, random: &mut Random) -> Store {
+    let expected = harness.store.clone();
+    let mut copy = harness.store.blank();
+    harness.store.snapshot_begin();
     loop {
         let mut part = Vec::new();
-        match store.store.snapshot_next(&mut part) {
+        match harness.store.snapshot_next(&mut part) {
             Captured::Taken => assert!(copy.restore(&part), "{part:?}"),
             Captured::Skipped => {}
             Captured::End => break,
         }
         if random.below(3) == 0 {
-            store.raw(&random_request(random));
+            harness.raw(&random_request(random));
         }
         if random.below(9) == 0 {
-            let revision = Revision(store.store.revision().0.saturating_sub(random.below(20)));
-            store.run(&[Operation::Compact { revision }]);
+            let revision = Revision(harness.store.revision().0.saturating_sub(random.below(20)));
+            harness.run(&[Operation::Compact { revision }]);
         }
     }
     assert_eq!(copy.fingerprint(), expected.fingerprint());
@@ -83,7 +83,7 @@ fn restored(store: &mut Harness, random: &mut Random) -> Store {
 }
 
 #[test]
-fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
+fn uncompacted_revisions_are_readable_in_store_and_snapshot() {
     for seed in 0..30 {
         let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
         let mut harness = Harness::default();
@@ -97,7 +97,7 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
                 harness.run(&[Operation::Compact { revision }]);
             }
             if step % 100 == 99 {
-                let mut copy = restored(&mut harness, &mut random);
+                let mut copy = snapshot_and_restore(&mut harness, &mut random);
                 copy.snapshotting = None;
                 let from = copy.history.compacted();
                 let known: Vec<_> = states.range(from..copy.revision()).collect();
@@ -117,7 +117,7 @@ fn every_state_can_be_read_until_it_is_compacted_also_from_a_snapshot() {
 }
 
 #[test]
-fn a_busy_keys_old_revisions_are_found_quickly_and_correctly() {
+fn old_revisions_of_a_hot_key_are_found_quickly_and_correctly() {
     let mut harness = Harness::default();
     let last = 5_000;
     for value in 0..last {

@@ -24,7 +24,7 @@ fn apply(machine: &mut Machine<Store>, batch: &Batch) -> Vec<CommandResult> {
     answers
 }
 
-/// Registers a session and executes operations in it, each a millisecond after the last.
+/// Registers a session and executes operations in it, one millisecond apart.
 fn run(machine: &mut Machine<Store>, operations: &[Operation<'_>]) -> SessionId {
     let mut submit = |command: Command| {
         let mut batch = BatchBuilder::default();
@@ -48,7 +48,8 @@ fn state(lease: LeaseId) -> Machine<Store> {
     machine
 }
 
-fn started(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> Machine<Store> {
+/// Restores `state`, and applies the start batch at `micros`, the time of day in microseconds.
+fn restart_from(state: &Machine<Store>, leases: RestoredLeases, micros: u64) -> Machine<Store> {
     let mut machine = state.clone().prepare_restore(leases);
     apply(&mut machine, &Batch::start(micros * 1000));
     machine
@@ -59,10 +60,10 @@ fn lease_of(machine: &Machine<Store>, key: &[u8]) -> LeaseId {
 }
 
 /// The remaining bytes of a snapshot in progress.
-fn stream(mut snapshotting: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
+fn stream(mut snapshotter: Snapshotter, machine: &mut Machine<Store>) -> Vec<u8> {
     let mut stream = Vec::new();
-    while !snapshotting.is_over() {
-        stream.extend(snapshotting.block(machine, 64, <[u8]>::to_vec).unwrap_or_default());
+    while !snapshotter.is_over() {
+        stream.extend(snapshotter.block(machine, 64, <[u8]>::to_vec).unwrap_or_default());
     }
     stream
 }
@@ -91,9 +92,9 @@ fn restored_members_have_equal_state_before_start() {
     }
     assert_eq!(hashes.len(), 1);
 
-    let mut endless = state(LeaseId(7));
-    run(&mut endless, &[Operation::Raise { revision: Revision(1 << 62) }]);
-    assert!(Restoration::new(NodeId(0), &configuration, endless, RestoredLeases::Keep, 1).is_none());
+    let mut near_overflow = state(LeaseId(7));
+    run(&mut near_overflow, &[Operation::Raise { revision: Revision(1 << 62) }]);
+    assert!(Restoration::new(NodeId(0), &configuration, near_overflow, RestoredLeases::Keep, 1).is_none());
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
     for round in 0..40 {
         // Restores are 20 microseconds apart. They use both the original backup and backups of restored clusters.
         let mut machine =
-            started(&backups[round * 7 % 5 % backups.len()], RestoredLeases::Keep, NOON + 20 * round as u64);
+            restart_from(&backups[round * 7 % 5 % backups.len()], RestoredLeases::Keep, NOON + 20 * round as u64);
         let (revision, lease) = (machine.revision(), lease_of(&machine, b"b"));
         let session = run(&mut machine, &[Operation::put(b"a", b"2")]);
         assert!(revision > last.0 && lease > last.1 && session > last.2, "round {round}");
@@ -116,8 +117,8 @@ fn repeated_restores_never_reuse_revisions_or_lease_ids() {
 }
 
 #[test]
-fn only_the_first_start_counts() {
-    let mut machine = started(&state(LeaseId(7)), RestoredLeases::Keep, NOON);
+fn start_batch_applies_only_once_and_only_after_a_restore() {
+    let mut machine = restart_from(&state(LeaseId(7)), RestoredLeases::Keep, NOON);
     assert_eq!((machine.revision(), machine.service().oldest()), (Revision(NOON), Revision(NOON)));
     for machine in [&mut machine, &mut state(LeaseId(7))] {
         let hash = machine.state_hash();
@@ -142,7 +143,7 @@ fn revisions_continue_above_backup_despite_wrong_clock() {
 fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
     // The second id is the one at which the restored cluster's lease counter starts.
     for old in [LeaseId(7), LeaseId(NOON)] {
-        let mut machine = started(&state(old), RestoredLeases::Keep, NOON);
+        let mut machine = restart_from(&state(old), RestoredLeases::Keep, NOON);
         let (new, end) = (lease_of(&machine, b"b"), machine.log_time() + TTL);
         assert!(new != old && machine.service().leases().eq([new]));
         assert_eq!(machine.service().next_expiry(), Some(end));
@@ -151,7 +152,7 @@ fn restored_leases_get_new_ids_and_full_ttl_unless_dropped() {
         apply(&mut machine, &BatchBuilder::default().finish(Stamp::without_leader(end)));
         assert_eq!((machine.service().get(b"b"), machine.service().len()), (None, 1));
     }
-    let machine = started(&state(LeaseId(7)), RestoredLeases::Drop, NOON);
+    let machine = restart_from(&state(LeaseId(7)), RestoredLeases::Drop, NOON);
     assert_eq!((machine.service().len(), machine.service().next_expiry()), (1, None));
 }
 
@@ -161,11 +162,11 @@ fn snapshots_hold_the_state_before_and_after_the_start() {
     let mut machine = state(LeaseId(7)).prepare_restore(RestoredLeases::Keep);
     for _ in 0..2 {
         let before = machine.clone();
-        let snapshotting = Snapshotter::begin(&mut machine, &history);
+        let snapshotter = Snapshotter::begin(&mut machine, &history);
         apply(&mut machine, &Batch::start(NOON * 1000));
         run(&mut machine, &[Operation::put(b"a", b"2")]);
         let mut restorer = Restorer::begin(&before, &configuration());
-        restorer.take(&stream(snapshotting, &mut machine)).unwrap();
+        restorer.take(&stream(snapshotter, &mut machine)).unwrap();
         let (restored, _) = restorer.finish(before.applied(), before.state_hash()).unwrap();
         assert_eq!((restored.origin(), restored.service()), (before.origin(), before.service()));
     }
@@ -176,8 +177,8 @@ fn a_backup_has_only_the_current_state_and_restores_like_the_whole_snapshot() {
     let mut machine = state(LeaseId(7));
     let delete = Operation::Delete { keys: Keys::One(b"c"), limit: 1, previous: true };
     run(&mut machine, &[Operation::put(b"c", b"secret"), delete, Operation::put(b"a", b"now")]);
-    let snapshotting = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
-    let whole = stream(snapshotting, &mut machine);
+    let snapshotter = Snapshotter::begin(&mut machine, &ConfigurationHistory::new(configuration()));
+    let whole = stream(snapshotter, &mut machine);
     let secrets = |bytes: &[u8]| bytes.windows(6).filter(|window| window == b"secret").count();
     assert_eq!(secrets(&whole), 2, "in a reply and in the history");
     for size in [1, 7, whole.len()] {
@@ -187,7 +188,10 @@ fn a_backup_has_only_the_current_state_and_restores_like_the_whole_snapshot() {
         let mut restorer = Restorer::begin(&machine, &configuration());
         restorer.take(&backup).unwrap();
         let restored = restorer.finish_backup(machine.applied()).unwrap();
-        assert_eq!(started(&restored, RestoredLeases::Keep, NOON), started(&machine, RestoredLeases::Keep, NOON));
+        assert_eq!(
+            restart_from(&restored, RestoredLeases::Keep, NOON),
+            restart_from(&machine, RestoredLeases::Keep, NOON)
+        );
     }
     let mut filter = BackupFilter::default();
     filter.take(&whole[..whole.len() - 1]).unwrap();

@@ -21,7 +21,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
         answers.remove(0)
     };
     let CommandResult::Registered { session, .. } = apply(&mut machine, Command::Register) else {
-        panic!("there is room")
+        panic!("registration must succeed")
     };
     let request = |sequence, payload: &Bytes| {
         let payload = payload.clone();
@@ -30,7 +30,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
     let value = "v".repeat((1 << 20) - 100);
     let put = crate::text::parse_line(&format!("put long {value}")).unwrap().1;
     apply(&mut machine, request(1, &put));
-    // Each reply contains the value twice, and 32 replies fill the reply cache of all sessions.
+    // Each reply contains the value twice, and 32 replies fill the reply cache that all sessions share.
     let read = "get long; get long";
     let line =
         |condition| crate::text::parse_line(&format!("if {condition} then {read}; incr n else {read}")).unwrap().1;
@@ -40,7 +40,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
         let CommandResult::Reply { revision, payload: reply, first: true } =
             apply(&mut machine, request(sequence, payload))
         else {
-            panic!("it is executed")
+            panic!("the first attempt must be executed")
         };
         let again = apply(&mut machine, request(sequence, payload));
         let brief = crate::Reply::Brief(crate::Brief::Done { held: sequence % 2 == 0 });
@@ -49,7 +49,7 @@ fn retried_transaction_with_uncached_reply_reports_its_branch() {
         };
         assert_eq!(revision_again, revision);
         if sequence < 34 {
-            assert!(reply_again == reply, "{sequence}: there is room");
+            assert!(reply_again == reply, "{sequence}: the reply fits into the cache");
         } else {
             assert_eq!(crate::Reply::decode(&reply_again), Ok(brief), "{sequence}");
         }

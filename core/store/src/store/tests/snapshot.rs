@@ -84,13 +84,13 @@ impl<S: Service> Load<S> {
         }
     }
 
-    /// Takes a snapshot in blocks of `size` bytes, and applies `between` batches after each block.
-    fn snapshot(&mut self, size: usize, between: u64) -> Vec<Vec<u8>> {
+    /// Takes a snapshot in blocks of `size` bytes, and applies `batches_per_block` batches after each block.
+    fn snapshot(&mut self, size: usize, batches_per_block: u64) -> Vec<Vec<u8>> {
         let mut snapshot = Snapshotter::begin(&mut self.machine, &self.history);
         let mut blocks = vec![];
         while !snapshot.is_over() {
             blocks.extend(snapshot.block(&mut self.machine, size, <[u8]>::to_vec));
-            (0..between).for_each(|_| self.apply());
+            (0..batches_per_block).for_each(|_| self.apply());
         }
         assert!(blocks.iter().rev().skip(1).all(|block| block.len() == size));
         blocks
@@ -111,8 +111,8 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
         let at_once = load.snapshot(1 << 20, 0).concat();
         let original = load.machine.clone();
         let size = 32 + load.below(200) as usize;
-        let between = load.below(4);
-        let blocks = load.snapshot(size, between);
+        let batches_per_block = load.below(4);
+        let blocks = load.snapshot(size, batches_per_block);
         assert_eq!(blocks.concat(), at_once, "seed {seed}");
 
         let (mut restored, history) = load.restore(&blocks).unwrap().finish(index, state_hash).unwrap();
@@ -128,10 +128,10 @@ fn incremental_snapshot_under_load_equals_atomic_snapshot() {
             replay.time += replay.below(60);
             let batch = builder.finish(stamp(replay.time));
             let index = original.applied().next();
-            let (mut here, mut there) = (vec![], vec![]);
-            original.apply(index, &batch, &mut vec![], &mut here);
-            restored.apply(index, &batch, &mut vec![], &mut there);
-            assert_eq!(here, there, "seed {seed} at {index}");
+            let (mut original_answers, mut restored_answers) = (vec![], vec![]);
+            original.apply(index, &batch, &mut vec![], &mut original_answers);
+            restored.apply(index, &batch, &mut vec![], &mut restored_answers);
+            assert_eq!(original_answers, restored_answers, "seed {seed} at {index}");
             assert_eq!(original.state_hash(), restored.state_hash(), "seed {seed} at {index}");
         }
     }
@@ -164,20 +164,20 @@ fn corrupt_snapshot_stream_is_rejected() {
     (0..60).for_each(|_| load.apply());
     let (index, state_hash) = (load.machine.applied(), load.machine.state_hash());
     let whole = load.snapshot(1 << 20, 0).concat();
-    let judge = |bytes: &[u8]| {
+    let is_accepted = |bytes: &[u8]| {
         let restorer = load.restore(&[bytes.to_vec()]);
         restorer.and_then(|restorer| restorer.finish(index, state_hash)).is_ok()
     };
-    assert!(judge(&whole));
+    assert!(is_accepted(&whole));
     for at in 0..whole.len() {
-        assert!(!judge(&whole[..at]), "cut at {at}");
+        assert!(!is_accepted(&whole[..at]), "cut at {at}");
         for bit in [0, 3, 7] {
             let mut bad = whole.clone();
             bad[at] ^= 1 << bit;
-            assert!(!judge(&bad), "bit {bit} of byte {at}");
+            assert!(!is_accepted(&bad), "bit {bit} of byte {at}");
         }
     }
     let mut longer = whole.clone();
     longer.push(0);
-    assert!(!judge(&longer));
+    assert!(!is_accepted(&longer));
 }

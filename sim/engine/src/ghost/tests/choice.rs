@@ -96,13 +96,13 @@ fn detects_commit_index_above_chosen_prefix() {
     let view = view(1, N0);
     let nonce = (Incarnation(1), 1);
     for (commit_index, valid) in [(Index(1), true), (Index(2), false)] {
-        let commit_indexes = [
+        let messages = [
             PeerMessage::Heartbeat { view, round: 1, commit_index },
             PeerMessage::Accept { view, index: Index(3), batch: batch(3), commit_index, coordinator: N0 },
             PeerMessage::Entries { nonce, leading: Some(Box::new((view, commit_index))), entries: Vec::new() },
             PeerMessage::Promise(Box::new(Promise { commit_index, ..promise(view, Vec::new()) })),
         ];
-        for message in commit_indexes {
+        for message in messages {
             let mut test = Fixture::with_leader(N0, N1, 1);
             test.chooses(1, 1);
             test.sends(N0, message);
@@ -273,9 +273,9 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
         PeerMessage::HighWater { nonce, high, commit_index, view }
     };
-    // Each case has the member that reports its last index before the read arrives, the one that does so afterwards,
+    // Each case gives the report (member, last index) sent before the read arrives, the report sent afterwards,
     // whether n2 has executed as much as n0, and the expected violation.
-    for (before, after, executes, wrong) in [
+    for (before, after, executes, violation) in [
         (None, Some((N1, 1)), true, None),
         (Some((N1, 1)), None, true, Some("only {n2} told")),
         (None, Some((N1, 0)), true, Some("it has accepted 1 durably")),
@@ -296,7 +296,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
             test.applies(N2, 1, 1, Span::ZERO, 0);
         }
         test.ghost.replied(test.now, N2, connection, &answer);
-        match wrong {
+        match violation {
             None => test.assert_ok(),
             Some(words) => test.assert_violation(Oracle::Read, words),
         }
@@ -397,7 +397,7 @@ fn detects_inconsistent_or_unrequested_reply() {
 
 #[test]
 fn detects_log_time_that_runs_fast_or_backward() {
-    // Each case has the log time in milliseconds after one second of real time. Clocks are at most 1000 ppm fast, with
+    // Each case is the log time in milliseconds after one second of real time. Clocks are at most 1000 ppm fast, with
     // a millisecond of slack.
     for (log_time, valid) in [(1_000, true), (1_101, true), (1_103, false), (99, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
@@ -468,7 +468,7 @@ fn each_stamp_is_at_most_one_step_above_the_previous_one() {
 #[test]
 fn detects_early_session_expiry() {
     // A session lives for one second of log time after its registration or its last request.
-    for (asks, log_time, valid) in
+    for (has_request, log_time, valid) in
         [(false, 1_100, true), (false, 1_099, false), (true, 1_599, false), (true, 1_600, true)]
     {
         let mut test = Fixture::with_leader(N0, N1, 1);
@@ -476,7 +476,7 @@ fn detects_early_session_expiry() {
         test.applies(N0, 1, 1, Span::millis(100), 0);
         test.now = test.now + Span::secs(3);
         test.chooses(2, 2);
-        if asks {
+        if has_request {
             test.executes(N0, 2, 0, 1);
         }
         test.applies(N0, 2, 2, Span::millis(600), 0);

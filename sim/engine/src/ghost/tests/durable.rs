@@ -99,16 +99,16 @@ fn detects_new_acceptance_below_a_sent_promise() {
 
 #[test]
 fn detects_acceptance_used_before_it_is_durable() {
-    for counted in [true, false] {
+    for on_leader in [true, false] {
         for valid in [true, false] {
             let mut test = Fixture::with_leader(N0, N1, 1);
             let view = view(1, N0);
             test.proposes(view, 1, 1);
-            let node = if counted { N0 } else { N1 };
+            let node = if on_leader { N0 } else { N1 };
             if valid {
                 test.stores(node, view, 1, 1);
             }
-            if counted {
+            if on_leader {
                 test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(1) });
             } else {
                 test.acknowledges(N1, view, 1, 1);
@@ -211,7 +211,7 @@ fn a_promise_must_report_the_records_that_were_durable_when_it_was_made() {
     }
 }
 
-fn recovers(identity: Identity, base: Index, entries: Vec<RecoveredEntry>) -> Recovered {
+fn recovered_state(identity: Identity, base: Index, entries: Vec<RecoveredEntry>) -> Recovered {
     Recovered { identity, base, snapshot: None, entries, commit_index: base, loss: false, divergence: None }
 }
 
@@ -226,7 +226,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     let seal = SnapshotSeal { index: Index(1), state_hash: 77, block: 64, length: 100, checksum: 5 };
     let snapshot = |state_hash| Fact::Snapshot(SnapshotSeal { state_hash, ..seal });
     let restart = |test: &mut Fixture| {
-        let recovered = recovers(identity(N1, view(1, N0), 1), Index(1), Vec::new());
+        let recovered = recovered_state(identity(N1, view(1, N0), 1), Index(1), Vec::new());
         test.ghost.restarted(test.now, N1, &recovered);
     };
     let mut valid = prepare();
@@ -239,9 +239,9 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     valid.durable(N0, Fact::Snapshot(SnapshotSeal { checksum: 6, ..seal }));
     valid.assert_violation(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
 
-    let mut none = prepare();
-    restart(&mut none);
-    none.assert_violation(Oracle::Durability, "n1 recovers what is compacted up to 1");
+    let mut missing = prepare();
+    restart(&mut missing);
+    missing.assert_violation(Oracle::Durability, "n1 recovers what is compacted up to 1");
 
     let mut wrong = prepare();
     wrong.durable(N1, snapshot(78));
@@ -252,10 +252,10 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     early.note(N1, installed.clone());
     early.assert_violation(Oracle::Durability, "n1 installs what is compacted up to 1");
 
-    let mut back = prepare();
-    back.durable(N0, snapshot(77));
-    back.note(N0, installed);
-    back.assert_violation(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
+    let mut regressed = prepare();
+    regressed.durable(N0, snapshot(77));
+    regressed.note(N0, installed);
+    regressed.assert_violation(Oracle::Application, "n0 goes from 1 back to a snapshot of 1");
 }
 
 #[test]
@@ -282,14 +282,14 @@ fn restart_must_recover_durable_records() {
             test.durable(N1, Fact::Committed { index: Index(1), digest: digest(1) });
         }
         let identity = identity(N1, old, 1);
-        let recovered = recovers(identity, Index::ZERO, entries);
+        let recovered = recovered_state(identity, Index::ZERO, entries);
         test.ghost.restarted(test.now, N1, &recovered);
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "n1 recovers 1") }
     }
 }
 
-/// n1 had accepted `1` and `2`. It restarts and reports that it has lost records it cannot identify.
-fn incomplete() -> Fixture {
+/// n1 had accepted indexes 1 and 2. It restarts and reports that it has lost records it cannot identify.
+fn with_incomplete_log() -> Fixture {
     let mut test = Fixture::with_leader(N0, N1, 1);
     test.chooses(1, 1);
     test.proposes(view(1, N0), 2, 2);
@@ -308,13 +308,13 @@ fn incomplete_log_must_be_reported_and_forbids_high_water() {
         commit_index: Index::ZERO,
         view: view(1, N0),
     };
-    let mut test = incomplete();
+    let mut test = with_incomplete_log();
     test.sends(N2, high_water());
     test.assert_ok();
     test.sends(N1, high_water());
     test.assert_violation(Oracle::Read, "although it has lost records");
 
-    let mut test = incomplete();
+    let mut test = with_incomplete_log();
     let reported = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
     test.sends(N1, PeerMessage::Promise(Box::new(reported())));
     test.assert_ok();
@@ -324,13 +324,13 @@ fn incomplete_log_must_be_reported_and_forbids_high_water() {
 
 #[test]
 fn incomplete_log_is_repaired_once_its_acceptances_are_chosen() {
-    for decided in [true, false] {
-        let mut test = incomplete();
-        if decided {
+    for is_chosen in [true, false] {
+        let mut test = with_incomplete_log();
+        if is_chosen {
             test.stores(N0, view(1, N0), 2, 2);
         }
         test.note(N1, Note::Whole);
-        if decided { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "considers its log complete") }
+        if is_chosen { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "considers its log complete") }
     }
 }
 

@@ -8,11 +8,11 @@ fn disks() -> Vec<DiskNonce> {
 }
 
 /// n0 and n1 choose a change at index 1. The window is 2, so epoch 0 ends at index 2, which is chosen as well.
-fn changed() -> (Fixture, ConfigurationDraft) {
-    changed_by(|_| {})
+fn after_change() -> (Fixture, ConfigurationDraft) {
+    after_edited_change(|_| {})
 }
 
-fn changed_by(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationDraft) {
+fn after_edited_change(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationDraft) {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let genesis = test.ghost.log.epochs().of(Epoch::ZERO).unwrap().draft.clone();
     let draft = ConfigurationDraft { window: 1, ..genesis };
@@ -34,7 +34,7 @@ fn changed_by(edit: impl FnOnce(&mut Change)) -> (Fixture, ConfigurationDraft) {
 fn member_leaves_only_after_removal_takes_effect() {
     for (node, text) in [(N0, "n0 leaves, and has a vote"), (N2, "n2 leaves before epoch 1 has chosen its first entry")]
     {
-        let (mut test, _) = changed_by(|change| {
+        let (mut test, _) = after_edited_change(|change| {
             change.draft.members.pop();
             change.disks.pop();
             change.addresses = vec![Addresses::default(); 2];
@@ -52,19 +52,19 @@ fn enters(test: &mut Fixture, node: NodeId, draft: ConfigurationDraft) {
 
 #[test]
 fn entering_an_epoch_requires_all_earlier_entries() {
-    let (mut test, draft) = changed();
+    let (mut test, draft) = after_change();
     test.durable(N0, Fact::CommitIndex { index: Index(2) });
     enters(&mut test, N0, draft.clone());
     test.assert_ok();
     enters(&mut test, N1, draft);
     test.assert_violation(Oracle::Epoch, "has recorded only 0 as committed");
 
-    let (mut test, draft) = changed();
+    let (mut test, draft) = after_change();
     test.durable(N2, Fact::CommitIndex { index: Index(2) });
     enters(&mut test, N2, draft);
     test.assert_violation(Oracle::Epoch, "n2 enters epoch 1 at 3, and lacks 1");
 
-    let (mut test, draft) = changed();
+    let (mut test, draft) = after_change();
     test.durable(N0, Fact::CommitIndex { index: Index(2) });
     enters(&mut test, N0, ConfigurationDraft { window: 7, ..draft });
     test.assert_violation(Oracle::Epoch, "with another configuration");
@@ -79,15 +79,15 @@ fn detects_acceptance_outside_its_epoch() {
         (later(2), 3, "epoch 2 is named, and no change to it is chosen"),
         (later(1), 3, "n0 accepts 3 in 1:1.n0, and has durably entered only epoch 0"),
     ] {
-        let (mut test, _) = changed();
+        let (mut test, _) = after_change();
         test.stores(N0, view, index, 9);
         test.assert_violation(Oracle::Epoch, text);
     }
 }
 
 /// n2 starts with an empty disk that replaces its original disk.
-fn replaced() -> Fixture {
-    let (mut test, _) = changed();
+fn with_replaced_disk() -> Fixture {
+    let (mut test, _) = after_change();
     test.ghost.joins(N2);
     test.opens(N2, View::ZERO, 1);
     let (nonce, incarnation) = (DiskNonce(7), Incarnation(0));
@@ -102,14 +102,14 @@ fn replaced() -> Fixture {
 fn a_disk_votes_only_in_an_epoch_that_names_it() {
     let later = View { round: View::first_of(Epoch(1)).round + 1, node: N0 };
     for view in [view(1, N0), later] {
-        let mut test = replaced();
+        let mut test = with_replaced_disk();
         test.sends(N2, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
         test.assert_violation(
             Oracle::Epoch,
             &format!("n2 sends HeartbeatAck of {view}, and its disk has no vote there"),
         );
 
-        let mut test = replaced();
+        let mut test = with_replaced_disk();
         let (nonce, high) = ((Incarnation(1), 1), Index::ZERO);
         test.sends(N2, PeerMessage::HighWater { nonce, high, commit_index: high, view });
         test.assert_violation(Oracle::Epoch, "n2 answers a quorum read, and has no vote");
@@ -151,7 +151,7 @@ fn replacement_disk_must_not_reuse_request_numbers() {
 
 #[test]
 fn a_lease_ends_with_its_epoch() {
-    let (mut test, _) = changed();
+    let (mut test, _) = after_change();
     let view = view(1, N0);
     test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
     let digest = test.ghost.log.chosen(Index(1)).unwrap();
@@ -167,7 +167,7 @@ fn a_lease_ends_with_its_epoch() {
 fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
     // Only n0 and n1 hold the last entry of the epoch.
     for (reader, is_confirmed) in [(N2, true), (N1, false)] {
-        let (mut test, _) = changed();
+        let (mut test, _) = after_change();
         test.ghost.received_request(
             reader,
             ConnectionId(0),

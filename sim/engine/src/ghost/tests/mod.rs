@@ -169,9 +169,9 @@ impl Fixture {
         assert_eq!(self.ghost.violation(), None);
     }
 
-    /// Checks that this oracle reported the first violation.
+    /// Checks that the first violation comes from `oracle` and contains `text`.
     fn assert_violation(&self, oracle: Oracle, text: &str) {
-        let violation = self.ghost.violation().expect("something is wrong");
+        let violation = self.ghost.violation().expect("an oracle reports a violation");
         assert_eq!(violation.oracle, oracle, "{violation}");
         assert!(violation.text.contains(text), "{violation}");
         assert!(self.ghost.checks().get(oracle) > 0 || oracle == Oracle::Window, "{oracle} counts its checks");
@@ -204,14 +204,14 @@ fn entry(index: u64, accepted: Option<(View, u64)>) -> PromiseEntry {
 #[test]
 fn correct_run_passes_and_exercises_every_oracle() {
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let (mine, view) = (1, view(1, N0));
-    test.chooses(1, mine);
-    test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(mine) });
-    test.acknowledges(N1, view, 1, mine);
-    test.note(N0, Note::Chosen { view, index: Index(1), digest: digest(mine) });
-    test.commits(N0, 1, mine);
+    let (number, view) = (1, view(1, N0));
+    test.chooses(1, number);
+    test.note(N0, Note::Accepted { view, index: Index(1), digest: digest(number) });
+    test.acknowledges(N1, view, 1, number);
+    test.note(N0, Note::Chosen { view, index: Index(1), digest: digest(number) });
+    test.commits(N0, 1, number);
     test.executes(N0, 1, 0, 1);
-    test.applies(N0, 1, mine, Span::millis(1), 7);
+    test.applies(N0, 1, number, Span::millis(1), 7);
     test.answers(N0, 1, 1);
     test.ghost.received_request(
         N0,
@@ -222,29 +222,29 @@ fn correct_run_passes_and_exercises_every_oracle() {
     test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
     test.ghost.replied(test.now, N0, ConnectionId(0), &answer);
-    test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(mine) });
+    test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(number) });
     test.sends(N0, PeerMessage::Delegate { view, index: Index(2), batch: client_batch(2), commit_index: Index(1) });
     let nonce = (Incarnation(1), 1);
-    let entries = vec![(Index(1), batch(mine))];
+    let entries = vec![(Index(1), batch(number))];
     test.sends(N0, PeerMessage::Entries { nonce, leading: Some(Box::new((view, Index(1)))), entries });
-    test.durable(N2, Fact::Committed { index: Index(1), digest: digest(mine) });
+    test.durable(N2, Fact::Committed { index: Index(1), digest: digest(number) });
     test.durable(N2, Fact::CommitIndex { index: Index(1) });
     test.executes(N2, 1, 0, 1);
-    test.applies(N2, 1, mine, Span::millis(1), 7);
+    test.applies(N2, 1, number, Span::millis(1), 7);
     test.note(N2, Note::Repeated { session: SESSION, sequence: Sequence(1) });
     test.note(N0, Note::SteppedDown { view, why: StepDown::Stopping });
     test.assert_ok();
-    let taken = ExecutedRequest { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
-    assert_eq!(test.ghost.order(), [taken]);
+    let executed = ExecutedRequest { index: Index(1), position: 0, session: SESSION, sequence: Sequence(1) };
+    assert_eq!(test.ghost.order(), [executed]);
     assert_eq!(test.ghost.chosen_prefix(), Index(1));
     for (oracle, count) in test.ghost.checks().iter() {
-        let by_the_world = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
-        let elsewhere = by_the_world.contains(&oracle)
+        let world_oracles = [Oracle::Linearizability, Oracle::Availability, Oracle::Liveness, Oracle::Health];
+        let outside_ghost = world_oracles.contains(&oracle)
             || (Oracle::Stability..=Oracle::Memory).contains(&oracle)
             || matches!(
                 oracle,
                 Oracle::Encoding | Oracle::Determinism | Oracle::Watch | Oracle::Lock | Oracle::Transaction
             );
-        assert!(count > 0 || elsewhere, "{oracle} never checked anything");
+        assert!(count > 0 || outside_ghost, "{oracle} never checked anything");
     }
 }

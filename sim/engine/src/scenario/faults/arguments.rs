@@ -1,4 +1,4 @@
-//! The argument types that only one kind of fault has.
+//! Argument types that are specific to one kind of fault.
 
 use crate::scenario::{
     Endpoint, Scenario,
@@ -58,8 +58,8 @@ impl Argument for Sides {
         })?;
         let mut ends: Vec<Endpoint> = groups.concat();
         ends.sort_unstable();
-        if let Some(twice) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
-            return Err(format!("{} is in two groups", twice[0]));
+        if let Some(duplicate) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("{} is in two groups", duplicate[0]));
         }
         ends.iter().try_for_each(|end| check::existing(scenario, *end))
     }
@@ -233,10 +233,10 @@ impl Argument for Writes {
     }
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
-        let (Self { writes, value, over }, most) = (*self, check::KEYS_MAX);
+        let (Self { writes, value, over }, max) = (*self, check::KEYS_MAX);
         check::require(scenario.cluster.clients > 0, || "a load needs at least one client".into())?;
-        check::require((1..=most).contains(&writes), || format!("writes={writes} is not within 1 to {most}"))?;
-        check::require(value <= most, || format!("value={value} is above {most}"))?;
+        check::require((1..=max).contains(&writes), || format!("writes={writes} is not within 1 to {max}"))?;
+        check::require(value <= max, || format!("value={value} is above {max}"))?;
         check::time(over)
     }
 }

@@ -112,7 +112,7 @@ faults! {
     /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
     "full" FillDisk { node: Target, blocked: Blocked, lasting: FaultDuration }
-    /// Damages durable bytes of a node, as far as the fault budget allows. If the disk has no bytes of that kind, the
+    /// Damages durable bytes of a node, within the fault budget. If the disk has no bytes of that kind, the
     /// line has no effect and does not count as fired. A node notices the damage only at its next start. Without an
     /// index, a keyed random choice selects the record.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
@@ -120,13 +120,13 @@ faults! {
     /// be a stable member. Without `disk beyond=on` this fault has no effect before the cluster is bootstrapped.
     "wipe" WipeDisk { node: NodeId }
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
-    /// undoes every write made since the fault began. Only allowed while every two quorums that must intersect share a
+    /// undoes every write made since the fault began. Only allowed while any two quorums that must intersect share a
     /// member other than this one.
     "lie" Lie { node: Target }
-    /// Copies the node's data directory as it can be read at that moment.
+    /// Copies the node's data directory as a reader would see it at that moment.
     "copy" CopyDisk { node: Target }
     /// The machine loses power, the copy replaces the contents of its disk, and the node starts from it. This is
-    /// allowed in two cases. Either the restore is undetectable, and every two quorums that must intersect share a
+    /// allowed in two cases. Either the restore is undetectable, and any two quorums that must intersect share a
     /// member other than this one. Or every other running member knows a later incarnation of the node. In the second
     /// case the node has to stop itself, so it cannot be a stable member.
     "restore" RestoreDisk { node: Target }
@@ -146,7 +146,7 @@ faults! {
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
     "jump" Jump { node: Target, by: Shift, lasting: FaultDuration }
 
-    /// An operator queries the status of a node, and sends it requests that it must refuse.
+    /// An operator queries the status of a node, and sends it requests that the node must refuse.
     "inspect" Inspect { node: Target }
     /// The node reports wrong hashes of its state, as if its memory were damaged.
     "miscount" Miscount { node: Target, lasting: FaultDuration }
@@ -160,7 +160,7 @@ faults! {
     "replace" Replace { node: NodeId, lasting: FaultDuration }
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
-    /// is requested. A change is requested only if the stable members still contain a quorum of each phase after it.
+    /// is requested. A change is requested only if the stable members would still contain a quorum of each phase.
     "members" Members { nodes: NodeSet, lasting: FaultDuration }
     /// Repeats `change leader` until the cluster reaches the given epoch (through this change or any other), or until
     /// the faults end.
@@ -180,21 +180,22 @@ impl Action {
             return Ok(Action::Client { client, operation: line::operation(rest)? });
         }
         let second = rest.peek().unwrap_or_default();
-        let is_this = |name: &&&str| match name.split_once(' ') {
+        let matches_both_words = |name: &&&str| match name.split_once(' ') {
             Some((name, "cX")) => name == first && ClientId::parse(second).is_some(),
             Some((name, object)) => name == first && object == second,
             None => false,
         };
-        let simple = || NAMES.iter().filter(|name| !name.contains(' '));
-        let found = NAMES.iter().find(is_this).or_else(|| simple().find(|name| **name == first));
-        let name = found.ok_or_else(|| unknown("action", first, simple().copied().collect::<Vec<_>>()))?;
+        let one_word_names = || NAMES.iter().filter(|name| !name.contains(' '));
+        let found = NAMES.iter().find(matches_both_words).or_else(|| one_word_names().find(|name| **name == first));
+        let name = found.ok_or_else(|| unknown("action", first, one_word_names().copied().collect::<Vec<_>>()))?;
         if name.split_once(' ').is_some_and(|(_, object)| object == second) {
             rest.take(second);
         }
         read_fault(name, rest)
     }
 
-    /// Checks that everything the action names exists. `triggered` says whether its line waits for a protocol event.
+    /// Checks that everything the action refers to exists. `triggered` says whether its line waits for a protocol
+    /// event.
     pub(crate) fn check(&self, scenario: &Scenario, triggered: bool) -> Result<(), String> {
         if let Action::Client { client, operation } = self {
             check::client(scenario, *client)?;

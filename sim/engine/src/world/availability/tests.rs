@@ -12,13 +12,13 @@ const REQUEST: ClientRequest = ClientRequest {
     body: Body::KeepAlive { session: SessionId { index: Index(1), position: 0 } },
 };
 
-/// A cluster of three that nothing has disturbed for ten seconds, its leader, and another member.
+/// Returns a three-member cluster that has run undisturbed for ten seconds, its leader, and another member.
 fn undisturbed() -> (World, NodeId, NodeId) {
     let scenario = Scenario { seed: 7, run: Span::secs(10), liveness: Liveness::Off, ..Scenario::default() };
     let mut world = World::default();
     assert_eq!(world.run(&scenario).violation, None);
     let leader = world.availability.last_leader.0.expect("a healthy cluster has a leader");
-    let other = world.processes.iter().map(|process| process.id).find(|id| *id != leader).expect("there are three");
+    let other = world.processes.iter().map(|process| process.id).find(|id| *id != leader).expect("three members");
     (world, leader, other)
 }
 
@@ -30,8 +30,8 @@ fn service(world: &mut World, id: NodeId) -> &mut MemberService {
     &mut world.availability.members[usize::from(id.0)]
 }
 
-/// The rules that hold only while nothing disturbs a healthy set.
-const CORE_RULES: [Case; 4] = [
+/// The rules that apply only while a healthy set is undisturbed.
+const HEALTHY_SET_RULES: [Case; 4] = [
     ("nobody has led", |world, now, _, _| {
         world.availability.last_leader.1 = Time::ZERO;
         world.check_leadership(now, &[]);
@@ -55,7 +55,7 @@ const CORE_RULES: [Case; 4] = [
 
 #[test]
 fn healthy_set_must_elect_a_leader_and_respond() {
-    for (text, corrupt) in CORE_RULES {
+    for (text, corrupt) in HEALTHY_SET_RULES {
         let (mut world, leader, other) = undisturbed();
         let now = world.now();
         corrupt(&mut world, now, leader, other);
@@ -76,7 +76,7 @@ fn follower_must_respond_even_without_a_healthy_set() {
     (0..3).for_each(|id| world.availability.disturb(NodeId(id), now));
     world.availability.on_request(other, OPERATOR, &REQUEST, Time::ZERO);
     world.check_answers(now);
-    let found = world.outcome.violation.take().expect("nobody answers");
+    let found = world.outcome.violation.take().expect("an unanswered request is a violation");
     assert!(found.text.contains("does not lead, but has not answered"), "{found}");
 }
 
@@ -87,6 +87,6 @@ fn unresponsive_leader_must_be_replaced() {
     world.availability.disturb(leader, now);
     world.availability.on_request(leader, OPERATOR, &REQUEST, Time::ZERO);
     world.check_answers(now);
-    let found = world.outcome.violation.take().expect("nobody answers");
+    let found = world.outcome.violation.take().expect("an unanswered request is a violation");
     assert!(found.text.contains("cannot serve, but others can"), "{found}");
 }

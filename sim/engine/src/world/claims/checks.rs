@@ -4,7 +4,7 @@
 //! - The number of clients that believe they hold a claim never exceeds the number of permits.
 //! - The key of a holder exists until the holder's deadline, and is gone once its release is acknowledged.
 //! - Tokens grow from holder to holder, and no write of an earlier holder takes effect after a write of a later holder.
-//! - The value that a leader proclaims never returns to an earlier value.
+//! - A leader's proclaimed value never reverts to an earlier one.
 //! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
 //!   reports the last state.
 
@@ -144,7 +144,8 @@ impl World {
 
     /// Checks a change of the store when the first member executes it.
     pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
-        let (now, key, written) = (self.now(), event.pair.key, number(event.pair.value).filter(|_| !event.deleted));
+        let (now, key, written) =
+            (self.now(), event.pair.key, parse_number(event.pair.value).filter(|_| !event.deleted));
         if let Some(token) = written.filter(|_| key == GUARDED) {
             let last = std::mem::replace(&mut self.claim_log.last_write, token);
             if token < last {
@@ -155,7 +156,7 @@ impl World {
         if !key.starts_with(QUEUE) {
             return;
         }
-        let replaced = self.claim_log.record(event).and_then(|value| number(&value));
+        let replaced = self.claim_log.record(event).and_then(|value| parse_number(&value));
         if let Some((value, before)) = written.zip(replaced).filter(|(value, before)| value < before) {
             self.report_violation(Oracle::Lock, format!("the value of a leader goes back from {before} to {value}"));
         }
@@ -180,6 +181,6 @@ fn claim_noun(kind: ClaimKind) -> &'static str {
     }
 }
 
-fn number(value: &[u8]) -> Option<u64> {
+fn parse_number(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }

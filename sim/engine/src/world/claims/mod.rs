@@ -1,4 +1,4 @@
-//! Clients that take turns with a lock, leadership or the permits of a semaphore, and clients that observe the leader.
+//! Clients that compete for a lock, leadership or the permits of a semaphore, and clients that observe the leader.
 //!
 //! They run the real recipes on the real client. The holder of a lock writes with its fencing token, and a leader also
 //! proclaims increasing numbers. [`checks`] has the rules. Once the cluster has healed, holders release at once. A
@@ -102,7 +102,7 @@ pub enum ClaimStep {
     Write(Fence),
     /// The client compacts the history of the store, which may end the watches of others.
     Compact,
-    /// A write of a recipe is sent after the recipe has learned that its outcome is unknown.
+    /// A delayed write, sent after its recipe was told that the outcome is unknown.
     LateWrite(Bytes),
 }
 
@@ -234,11 +234,11 @@ impl World {
         let (begun, choose) = (self.recipes(client_id).begun, self.choose);
         let workload = &self.scenario.workload;
         let rng_key = [u64::from(client_id), begun, 1];
-        let draw = |low: u64, high: u64, what| {
+        let draw = |low: u64, high: u64, salt| {
             choose.span(
                 (Span::millis(low), Span::millis(high)),
                 Stream::Claim,
-                &[rng_key[0], rng_key[1], rng_key[2], what],
+                &[rng_key[0], rng_key[1], rng_key[2], salt],
             )
         };
         let timeout = if choose.chance(250_000, Stream::Claim, &rng_key) { draw(1, 500, 0) } else { Span::secs(600) };
@@ -350,7 +350,7 @@ impl World {
         let workload = &self.scenario.workload;
         let (kind, compacts) = (workload.claim, workload.claim_faults && workload.bank_clients == 0);
         let guard = holding.fence.clone().filter(|_| kind.permits() == 1);
-        let (fence, word) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
+        let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
         if self.check_holder(client_id, holding) {
             let is_healed = matches!(self.phase, Phase::Liveness(_));
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim is held");
@@ -358,16 +358,20 @@ impl World {
             claim.fence = fence;
             self.schedule_claim_step(client_id, hold_time, ClaimStep::Input(id, RecipeInput::Release));
             let choose = self.choose;
-            let during = |rng_key: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, rng_key);
+            let time_during_hold = |rng_key: &[u64]| choose.span((Span::ZERO, hold_time), Stream::Claim, rng_key);
             if let Some(fence) = guard.clone() {
                 // If the cluster does not answer this write, the client retries it, even after the lock is lost.
-                self.schedule_claim_step(client_id, during(&[u64::from(client_id), word]), ClaimStep::Write(fence));
+                self.schedule_claim_step(
+                    client_id,
+                    time_during_hold(&[u64::from(client_id), salt]),
+                    ClaimStep::Write(fence),
+                );
             }
             if compacts {
-                self.schedule_claim_step(client_id, during(&[id, word, 0]), ClaimStep::Compact);
+                self.schedule_claim_step(client_id, time_during_hold(&[id, salt, 0]), ClaimStep::Compact);
             }
             if kind == ClaimKind::Election {
-                let mut times = [1, 2, 3, 4].map(|nth| during(&[id, word, nth]));
+                let mut times = [1, 2, 3, 4].map(|nth| time_during_hold(&[id, salt, nth]));
                 times.sort_unstable();
                 for (value, after) in (1_u8..).zip(times) {
                     let value = Bytes::from(value.to_string());
@@ -380,11 +384,11 @@ impl World {
         }
     }
 
-    /// `is_answer` says whether the last input of the recipe was an answer of the store.
+    /// Cleans up a finished claim. `is_answer` says whether the recipe's last input was a reply from the store.
     fn finish_claim(&mut self, client_id: u8, id: u64, is_answer: bool) {
         let now = self.now();
         let Some(claim) = self.recipes(client_id).claim.take_if(|claim| claim.id == id) else { return };
-        // A claim stops trying to revoke its lease one time to live after it has ended.
+        // A claim stops trying to revoke its lease one TTL after it has ended.
         let is_revoked = is_answer && claim.ended.is_some_and(|ended| claim.running.clock.at(now) < ended + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
             self.check_released(client_id, &fence);
@@ -426,10 +430,10 @@ impl World {
     /// Makes holders release their claims once the cluster has healed. With a long `lease`, a waiter could wait for a
     /// dead holder beyond the end of the run, so waiters give up too.
     pub(super) fn release_claims(&mut self) {
-        let is_long = self.scenario.workload.lease > Span::ZERO;
+        let has_long_lease = self.scenario.workload.lease > Span::ZERO;
         for client_id in 0..self.scenario.cluster.clients {
-            let leaves = is_long || self.claim_log.is_holder(client_id);
-            if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| leaves) {
+            let should_release = has_long_lease || self.claim_log.is_holder(client_id);
+            if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
                 self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
         }
@@ -449,7 +453,7 @@ impl World {
         } else if self.claim_log.has_stale_observer() {
             Some("an observer has not reported the last change of the leader")
         } else {
-            // If the leader is not a stable member, a stable member might never learn that a key is gone.
+            // If the leader is not a stable member, the stable members might never learn that a key is gone.
             (!self.leader_is_cut_off() && self.budget.core().iter().any(has_keys))
                 .then_some("the key of a claim is left")
         }

@@ -5,7 +5,7 @@ use crate::scenario::{Scenario, Workload};
 use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{Event, Metadata, Pair, recipes::Leader};
 
-const BROKEN: Option<Oracle> = Some(Oracle::Lock);
+const LOCK_VIOLATION: Option<Oracle> = Some(Oracle::Lock);
 
 fn fence(token: u64) -> Fence {
     Fence { key: Bytes::from(format!("lock/{token}")), token: Revision(token) }
@@ -34,15 +34,15 @@ fn violated(claim: ClaimKind, events: impl FnOnce(&mut World)) -> Option<Oracle>
 
 #[test]
 fn lock_has_one_holder_and_growing_tokens() {
-    let in_turn = |until, token| {
+    let two_claims = |until, token| {
         violated(ClaimKind::Lock, |world| {
             world.check_holder(0, holding(5, until));
             world.check_holder(1, holding(token, Time::NEVER));
         })
     };
-    assert_eq!(in_turn(Time::ZERO, 6), None);
-    assert_eq!(in_turn(Time::NEVER, 6), BROKEN, "two holders");
-    assert_eq!(in_turn(Time::ZERO, 5), BROKEN, "the same token again");
+    assert_eq!(two_claims(Time::ZERO, 6), None);
+    assert_eq!(two_claims(Time::NEVER, 6), LOCK_VIOLATION, "two holders");
+    assert_eq!(two_claims(Time::ZERO, 5), LOCK_VIOLATION, "the same token again");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn semaphore_has_no_more_holders_than_permits() {
             });
         })
     };
-    assert_eq!((held_by(2), held_by(3)), (None, BROKEN));
+    assert_eq!((held_by(2), held_by(3)), (None, LOCK_VIOLATION));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn key_exists_until_the_holders_deadline() {
             change(world, b"lock/5", 5, None);
         })
     };
-    assert_eq!((deleted(Time::ZERO), deleted(Time::NEVER)), (None, BROKEN));
+    assert_eq!((deleted(Time::ZERO), deleted(Time::NEVER)), (None, LOCK_VIOLATION));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn key_is_gone_after_an_acknowledged_release() {
             world.check_released(0, &fence(5));
         })
     };
-    assert_eq!((released(None), released(Some(""))), (None, BROKEN));
+    assert_eq!((released(None), released(Some(""))), (None, LOCK_VIOLATION));
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn guarded_writes_and_proclaimed_values_never_go_back() {
                 values.into_iter().for_each(|value| change(world, key, 5, Some(value)))
             })
         };
-        assert_eq!((written(["5", "6"]), written(["6", "5"])), (None, BROKEN));
+        assert_eq!((written(["5", "6"]), written(["6", "5"])), (None, LOCK_VIOLATION));
     }
 }
 
@@ -106,6 +106,6 @@ fn observer_reports_real_leaders_in_order() {
         })
     };
     assert_eq!((observed(&[5], true), observed(&[5, 6], false)), (None, None));
-    assert_eq!(observed(&[6, 5], false), BROKEN, "an earlier leader");
-    assert_eq!(observed(&[7], true), BROKEN, "a candidate that never led");
+    assert_eq!(observed(&[6, 5], false), LOCK_VIOLATION, "an earlier leader");
+    assert_eq!(observed(&[7], true), LOCK_VIOLATION, "a candidate that never led");
 }

@@ -46,8 +46,8 @@ impl File {
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;
-            let over = |(offset, bytes): &(u64, Bytes)| *offset < end && write.offset < offset + bytes.len() as u64;
-            if write.dropped && !writes.iter().any(over) {
+            let overlaps = |(offset, bytes): &(u64, Bytes)| *offset < end && write.offset < offset + bytes.len() as u64;
+            if write.dropped && !writes.iter().any(overlaps) {
                 self.unsynced.push(write);
             } else {
                 self.store(write.offset, write.bytes);
@@ -135,8 +135,8 @@ impl File {
             // Writing any part of a sector makes the whole sector readable again, because the page cache supplies the
             // rest.
             let (first, last) = (offset / SECTOR * SECTOR, end.next_multiple_of(SECTOR));
-            let beside = |(from, to): (u64, u64)| [(from, to.min(first)), (from.max(last), to)];
-            let latent = self.latent.drain(..).flat_map(beside).filter(|(from, to)| from < to).collect();
+            let outside_write = |(from, to): (u64, u64)| [(from, to.min(first)), (from.max(last), to)];
+            let latent = self.latent.drain(..).flat_map(outside_write).filter(|(from, to)| from < to).collect();
             self.latent = latent;
         }
     }

@@ -9,7 +9,7 @@ fn bytes(byte: u8, length: usize) -> Bytes {
     vec![byte; length].into()
 }
 
-fn with_segment() -> SimDisk {
+fn disk_with_segment() -> SimDisk {
     let mut disk = SimDisk::default();
     disk.apply_now(DiskAction::Create { file: SEGMENT, size: SIZE, head: bytes(b'h', 16) });
     disk
@@ -30,7 +30,7 @@ fn read_byte(disk: &mut SimDisk, offset: u64) -> u8 {
 #[test]
 fn power_loss_affects_only_unsynced_writes() {
     for (effect, expected) in [(Persistence::Lost, 0), (Persistence::Kept, b'b')] {
-        let mut disk = with_segment();
+        let mut disk = disk_with_segment();
         write(&mut disk, 1, 100, bytes(b'a', 10));
         assert_eq!(disk.complete(OpId(1)).1, None);
         write(&mut disk, 2, 200, bytes(b'b', 10));
@@ -44,7 +44,7 @@ fn power_loss_affects_only_unsynced_writes() {
 
 #[test]
 fn process_crash_keeps_unsynced_writes_until_power_loss() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
     assert_eq!(read_byte(&mut disk, 100), b'a', "the page cache still has it");
@@ -54,7 +54,7 @@ fn process_crash_keeps_unsynced_writes_until_power_loss() {
 
 #[test]
 fn a_later_sync_of_the_file_covers_writes_of_an_earlier_incarnation() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.crash_process(|_, steps| steps);
     write(&mut disk, 2, 200, bytes(b'b', 10));
@@ -65,7 +65,7 @@ fn a_later_sync_of_the_file_covers_writes_of_an_earlier_incarnation() {
 
 #[test]
 fn failed_sync_leaves_data_readable_but_not_durable() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     write(&mut disk, 1, 100, bytes(b'a', 10));
     disk.fail(OpId(1));
     assert_eq!(read_byte(&mut disk, 100), b'a');
@@ -73,7 +73,7 @@ fn failed_sync_leaves_data_readable_but_not_durable() {
     disk.complete(OpId(2));
     write(&mut disk, 3, 105, bytes(b'c', 1));
     disk.complete(OpId(3));
-    assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 105)), (b'a', b'c'), "the newer bytes lie on top");
+    assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 105)), (b'a', b'c'), "newer bytes replace older ones");
     write(&mut disk, 4, 300, bytes(b'd', 10));
     disk.fail(OpId(4));
     disk.crash_power(|_| Persistence::Lost);
@@ -82,7 +82,7 @@ fn failed_sync_leaves_data_readable_but_not_durable() {
 
 #[test]
 fn rewriting_an_unreadable_sector_repairs_it() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     write(&mut disk, 1, 0, bytes(b'a', 3 * SECTOR as usize));
     disk.complete(OpId(1));
     assert!(disk.make_unreadable(SEGMENT, 0, 2 * SECTOR) && !disk.make_unreadable(SEGMENT, 0, 2 * SECTOR));
@@ -95,12 +95,12 @@ fn rewriting_an_unreadable_sector_repairs_it() {
 
 #[test]
 fn operations_on_one_file_are_serialised_and_crash_drops_queued_ones() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     submit(&mut disk, 1, 1, DiskAction::Write { file: SEGMENT, writes: vec![(100, bytes(b'a', 1))] });
-    let runs = submit(&mut disk, 2, 1, DiskAction::Write { file: SEGMENT, writes: vec![(200, bytes(b'b', 1))] });
-    assert!(!runs);
-    let runs = submit(&mut disk, 3, 1, DiskAction::Remove { file: FileId::Segment(9) });
-    assert!(runs, "another file is free");
+    let starts_now = submit(&mut disk, 2, 1, DiskAction::Write { file: SEGMENT, writes: vec![(200, bytes(b'b', 1))] });
+    assert!(!starts_now);
+    let starts_now = submit(&mut disk, 3, 1, DiskAction::Remove { file: FileId::Segment(9) });
+    assert!(starts_now, "an operation on another file does not wait");
     disk.crash_power(|_| Persistence::Kept);
     assert_eq!((read_byte(&mut disk, 100), read_byte(&mut disk, 200)), (b'a', 0));
 }
@@ -111,7 +111,7 @@ fn power_loss_may_undo_unsynced_creation_or_removal() {
     for (effect, expected) in
         [(Persistence::Lost, None), (Persistence::Torn(7), Some(7)), (Persistence::Kept, Some(SIZE))]
     {
-        let mut disk = with_segment();
+        let mut disk = disk_with_segment();
         submit(&mut disk, 1, 1, DiskAction::Create { file: second, size: SIZE, head: bytes(b'x', 8) });
         disk.crash_process(|_, steps| steps);
         assert_eq!(disk.files().unwrap(), [(SEGMENT, SIZE), (second, SIZE)]);
@@ -119,19 +119,19 @@ fn power_loss_may_undo_unsynced_creation_or_removal() {
         let found = disk.files().unwrap().into_iter().find(|file| file.0 == second).map(|file| file.1);
         assert_eq!(found, expected);
     }
-    for (effect, there) in [(Persistence::Lost, true), (Persistence::Kept, false)] {
-        let mut disk = with_segment();
+    for (effect, file_exists) in [(Persistence::Lost, true), (Persistence::Kept, false)] {
+        let mut disk = disk_with_segment();
         submit(&mut disk, 1, 1, DiskAction::Remove { file: SEGMENT });
         disk.crash_process(|_, steps| steps);
         assert_eq!(disk.files().unwrap(), []);
         disk.crash_power(|_| effect);
-        assert_eq!(disk.files().unwrap().len() == 1, there);
+        assert_eq!(disk.files().unwrap().len() == 1, file_exists);
     }
 }
 
 #[test]
 fn file_creation_syncs_the_directory() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     submit(&mut disk, 1, 1, DiskAction::Create { file: FileId::Segment(2), size: SIZE, head: Bytes::new() });
     disk.crash_process(|_, _| 1);
     submit(&mut disk, 2, 2, DiskAction::Create { file: FileId::Segment(3), size: SIZE, head: Bytes::new() });
@@ -144,7 +144,7 @@ fn file_creation_syncs_the_directory() {
 fn torn_write_keeps_a_prefix_or_whole_sectors() {
     let (mut prefixes, mut sectors) = (0, 0);
     for bits in 0..512 {
-        let mut disk = with_segment();
+        let mut disk = disk_with_segment();
         write(&mut disk, 1, 500, bytes(b'a', 2000));
         disk.crash_power(|_| Persistence::Torn(bits));
         let after = disk.read(SEGMENT, 0, SIZE as usize).unwrap();
@@ -165,42 +165,42 @@ fn torn_write_keeps_a_prefix_or_whole_sectors() {
 
 #[test]
 fn damage_changes_durable_bytes_only() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     assert!(disk.damage(SEGMENT, 3, b"x"));
     assert!(!disk.damage(SEGMENT, 3, b"x"), "nothing changed");
     assert_eq!(disk.read(SEGMENT, 2, 3).unwrap(), b"hxh");
     write(&mut disk, 1, 3, bytes(b'w', 1));
     disk.crash_process(|_, steps| steps);
     assert!(disk.damage(SEGMENT, 3, b"y"));
-    assert_eq!(read_byte(&mut disk, 3), b'w', "the page cache lies on top");
+    assert_eq!(read_byte(&mut disk, 3), b'w', "the page cache hides the damage");
     assert!(!disk.damage(FileId::Segment(9), 0, b"x"), "no such file");
 }
 
 #[test]
 fn only_a_power_loss_reveals_a_lying_disk() {
-    for power in [false, true] {
-        let mut disk = with_segment();
+    for loses_power in [false, true] {
+        let mut disk = disk_with_segment();
         write(&mut disk, 1, 0, bytes(1, 8));
         disk.complete(OpId(1));
         disk.lie();
         write(&mut disk, 2, 0, bytes(2, 8));
         disk.complete(OpId(2));
         assert_eq!((read_byte(&mut disk, 0), disk.lies()), (2, true));
-        if power {
+        if loses_power {
             disk.crash_power(|_| Persistence::Kept);
         } else {
             disk.crash_process(|_, steps| steps);
             disk.stop_lying();
         }
-        assert_eq!((read_byte(&mut disk, 0), disk.lies()), (if power { 1 } else { 2 }, false));
+        assert_eq!((read_byte(&mut disk, 0), disk.lies()), (if loses_power { 1 } else { 2 }, false));
         disk.crash_power(|_| Persistence::Lost);
-        assert_eq!(read_byte(&mut disk, 0), if power { 1 } else { 2 }, "the completed write is durable");
+        assert_eq!(read_byte(&mut disk, 0), if loses_power { 1 } else { 2 }, "the completed write is durable");
     }
 }
 
 #[test]
 fn copy_holds_all_readable_data_and_restore_replaces_the_disk() {
-    let mut disk = with_segment();
+    let mut disk = disk_with_segment();
     write(&mut disk, 1, 0, bytes(1, 8));
     disk.crash_process(|_, steps| steps);
     disk.copy();

@@ -77,13 +77,13 @@ fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) ->
 
 #[test]
 fn with_configuration_changes_clean_disks_must_contain_a_phase2_quorum() {
-    for (changes, damage) in [(false, "done"), (true, "forbidden")] {
+    for (changes, expected) in [(false, "done"), (true, "forbidden")] {
         let mut budget = budget(QuorumSpec::AllIn, &[]);
         if changes {
             budget.configurations.push(configuration(QuorumSpec::Majority));
             budget.changes = true;
         }
-        assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), damage);
+        assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), expected);
     }
 }
 
@@ -113,7 +113,7 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
     assert!(!budget.may_wipe(N0, false) && !budget.may_wipe(NodeId(1), true));
     budget.wiped(N0);
     assert!(budget.may_refuse(N0) && !budget.may_refuse(NodeId(1)));
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "the core has to be clean as before");
+    assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "forbidden", "stable members must stay clean");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn one_identity_slot_rots_at_a_time_until_it_is_written_again() {
     let mut budget = budget(QuorumSpec::OneIn, &[]);
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Zero), "done");
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Zero), "forbidden");
-    assert_eq!(try_rot(&mut budget, 1, RotPart::Identity, Damage::Zero), "done", "the limit is for each disk");
+    assert_eq!(try_rot(&mut budget, 1, RotPart::Identity, Damage::Zero), "done", "the limit is per disk");
     let writes = vec![(0, vec![0; (IDENTITY_SLOT * IDENTITY_SLOTS) as usize].into())];
     budget.durable(N0, &DiskAction::Write { file: FileId::Identity, writes });
     assert_eq!(try_rot(&mut budget, 0, RotPart::Identity, Damage::Bit), "done");
@@ -184,7 +184,7 @@ fn reported_repair_marks_the_disk_clean() {
     assert!(!budget.is_repairing(N0) && !budget.relies_on_repairs());
     assert_eq!(try_rot(&mut budget, 1, RotPart::Body, Damage::Bit), "done");
     assert!(budget.relies_on_repairs(), "n2 alone is not a quorum");
-    assert!(!budget.opened(N0, &recovered_state(true)), "a clean disk has no damage");
+    assert!(!budget.opened(N0, &recovered_state(true)), "recovery must not find damage on a clean disk");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
         let draft = ConfigurationDraft { members, quorum, ..ConfigurationDraft::default() };
         has_honest_intersection(&Configuration::new(draft).unwrap(), liars.iter().copied().map(NodeId).collect())
     };
-    for (nodes, quorum, liars, spared) in [
+    for (nodes, quorum, liars, expected) in [
         (3, QuorumSpec::Majority, &[0][..], false),
         (4, QuorumSpec::Majority, &[3], true),
         (4, QuorumSpec::Majority, &[0, 3], false),
@@ -217,7 +217,7 @@ fn a_disk_may_lie_only_if_intersecting_quorums_share_an_honest_member() {
         (6, QuorumSpec::Majority, &[], true),
         (1, QuorumSpec::Majority, &[0], false),
     ] {
-        assert_eq!(is_safe(nodes, quorum.clone(), liars), spared, "{nodes} {quorum:?} {liars:?}");
+        assert_eq!(is_safe(nodes, quorum.clone(), liars), expected, "{nodes} {quorum:?} {liars:?}");
     }
 }
 

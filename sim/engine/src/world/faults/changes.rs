@@ -54,7 +54,7 @@ impl World {
         true
     }
 
-    /// The roster of a member that runs and is not paused.
+    /// The roster of the target member, if it is running and not paused.
     pub(super) fn roster_of(&self, target: Target) -> Option<Roster> {
         let process = &self.processes[usize::from(self.resolve(target, None)?.0)];
         Some(process.node.as_ref().filter(|_| !process.paused)?.roster())
@@ -66,9 +66,9 @@ impl World {
         if let Ok(Some(change)) = roster.edited(edit) {
             let rng_key = [self.now().0, u64::from(change.epoch.0)];
             let members = &roster.in_force.draft.members;
-            let any = members.get(self.choose.u64(Stream::Force, &rng_key) as usize % (2 * members.len()));
+            let random_member = members.get(self.choose.u64(Stream::Force, &rng_key) as usize % (2 * members.len()));
             let is_awake = |id: &&NodeId| !self.processes[usize::from(id.0)].paused;
-            self.ask_for_change(*any.filter(is_awake).unwrap_or(&roster.node), change, force);
+            self.ask_for_change(*random_member.filter(is_awake).unwrap_or(&roster.node), change, force);
         }
     }
 

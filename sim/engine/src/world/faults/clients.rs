@@ -1,4 +1,4 @@
-//! Faults of clients.
+//! Client faults: pauses, disconnects and crashes.
 
 use super::{Fault, Occurrence};
 use crate::{

@@ -1,4 +1,4 @@
-//! Faults of clocks: rate errors and jumps.
+//! Clock faults: rate errors and jumps.
 //!
 //! A node never sees its machine's clock go back, because its driver passes in a strictly monotonic time. After a jump
 //! backward, time stands still for the node: timers are late, and leases and grants last longer than they should. A
@@ -74,7 +74,7 @@ impl World {
         }
     }
 
-    /// Reschedules a deadline after a change of the clock.
+    /// Reschedules a node's timer after its clock has changed.
     fn reset_timer(&mut self, id: NodeId) {
         if let Some((handle, _)) = self.processes[usize::from(id.0)].timer.take() {
             self.queue.cancel(handle);

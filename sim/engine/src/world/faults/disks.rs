@@ -1,4 +1,4 @@
-//! Faults of disks, including slow disks. Slow links are here too, because they share the `SlowDown` fault. The longer
+//! Disk faults, including slow disks. Slow links are here too, because they share the `SlowDown` fault. The longer
 //! implementations are in `lying_disk.rs` and `bit_rot.rs`.
 
 use super::{Fault, Occurrence};

@@ -1,4 +1,4 @@
-//! Faults of links: partitions of all shapes, clogs, and changes of message priorities.
+//! Link faults: partitions of all shapes, clogs, and changes of message priorities.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -50,7 +50,7 @@ impl World {
         existed
     }
 
-    fn numbered(&self, links: &[(Endpoint, Endpoint)]) -> Vec<(u8, u8)> {
+    fn numbered_links(&self, links: &[(Endpoint, Endpoint)]) -> Vec<(u8, u8)> {
         links.iter().map(|(from, to)| (self.network.number(*from), self.network.number(*to))).collect()
     }
 }
@@ -68,7 +68,7 @@ impl Fault for Partition {
             }
         }
         let counter = if *oneway { Counter::PartitionsOneWay } else { Counter::Partitions };
-        world.block(occurrence, counter, world.numbered(&links))
+        world.block(occurrence, counter, world.numbered_links(&links))
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {
@@ -91,7 +91,7 @@ impl Fault for Isolate {
 impl Fault for Cut {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let counter = if self.links.len() > 1 { Counter::PartitionsPartial } else { Counter::PartitionsOneWay };
-        world.block(occurrence, counter, world.numbered(&self.links))
+        world.block(occurrence, counter, world.numbered_links(&self.links))
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {
@@ -101,7 +101,7 @@ impl Fault for Cut {
 
 impl Fault for Clog {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        world.block(occurrence, Counter::LinksClogged, world.numbered(&self.links))
+        world.block(occurrence, Counter::LinksClogged, world.numbered_links(&self.links))
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, last: bool) -> bool {

@@ -12,7 +12,7 @@ use crate::{
 use iosdb_core::{NodeId, Span};
 
 /// The number of keys that a load writes.
-const KEYS: u32 = 4;
+const KEY_COUNT: u32 = 4;
 
 impl Fault for Load {
     /// Each occurrence is one write.
@@ -29,11 +29,11 @@ impl Fault for Load {
             let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
             world.schedule_after(Some(Span(over.0 / u64::from(writes))), next);
         }
-        let others = u32::from(world.scenario.cluster.clients) - 1;
-        let client = nth.checked_rem(others).map_or(0, |other| other as u8 + 1);
+        let other_clients = u32::from(world.scenario.cluster.clients) - 1;
+        let client = nth.checked_rem(other_clients).map_or(0, |other| other as u8 + 1);
         let mut value = format!("{line}:{nth}").into_bytes();
         value.resize(value.len().max(bytes as usize), b'.');
-        let put = Verb::Put(format!("big{}", nth % KEYS).into_bytes(), value);
+        let put = Verb::Put(format!("big{}", nth % KEY_COUNT).into_bytes(), value);
         world.submit_operation(client, Operation::by_leader(vec![put]), Origin::Load);
         true
     }
@@ -42,18 +42,18 @@ impl Fault for Load {
 impl Fault for Narrow {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.outcome.counters.count(Counter::Narrowed);
-        world.limit(occurrence.node(), self.what, self.to.0);
+        world.set_rate_limit(occurrence.node(), self.what, self.to.0);
         true
     }
 
     fn end(&self, world: &mut World, occurrence: Occurrence, _: bool) -> bool {
-        world.limit(occurrence.node(), self.what, 0);
+        world.set_rate_limit(occurrence.node(), self.what, 0);
         true
     }
 }
 
 impl World {
-    fn limit(&mut self, node: NodeId, what: Slow, rate: u64) {
+    fn set_rate_limit(&mut self, node: NodeId, what: Slow, rate: u64) {
         let impairment = &mut self.processes[usize::from(node.0)].impairment;
         let (limit, part) = match what {
             Slow::Disk => (&mut impairment.throughput, "disk"),

@@ -24,7 +24,7 @@ impl Fault for CrashAll {
     fn begin(&self, world: &mut World, _: Occurrence) -> bool {
         let all: Vec<NodeId> = world.processes.iter().map(|process| process.id).collect();
         // No short circuit: every member must crash.
-        all.into_iter().fold(false, |any, node| world.crash(node, self.power.0, self.restart_after) | any)
+        all.into_iter().fold(false, |crashed, node| world.crash(node, self.power.0, self.restart_after) | crashed)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
 use iosdb_core::{Edit, Epoch, NodeId, NodeSet, QuorumSpec, Roster, Setting, Span, journal};
 
 /// How long a machine with an empty disk takes to start.
-const JOINS_AFTER: Span = Span::millis(10);
+const JOIN_DELAY: Span = Span::millis(10);
 
 impl Fault for Replace {
     /// Replaces the disk, if rule 4 of the fault budget allows it.
@@ -74,9 +74,9 @@ impl World {
     fn join(&mut self, id: NodeId) -> bool {
         let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);
         let Some(bootstrapped) = bootstrapped else { return false };
-        if !self.crash(id, true, Some(JOINS_AFTER)) {
+        if !self.crash(id, true, Some(JOIN_DELAY)) {
             let incarnation = self.processes[usize::from(id.0)].incarnation;
-            self.schedule_after(Some(JOINS_AFTER), Scheduled::Start { node: id, incarnation });
+            self.schedule_after(Some(JOIN_DELAY), Scheduled::Start { node: id, incarnation });
         }
         let process = &mut self.processes[usize::from(id.0)];
         process.disk.wipe();
@@ -110,8 +110,8 @@ impl World {
         self.outcome.marks.insert(Mark::MemberLeft);
         let initial_members = self.scenario.cluster.initial_members();
         let is_gone = |id: &NodeId| self.processes[usize::from(id.0)].is_spare || self.has_joined(*id);
-        let are_gone = initial_members.len() > 1 && initial_members.iter().all(is_gone);
-        sometimes!(self.outcome, AllInitialMembersLeft, are_gone);
+        let all_gone = initial_members.len() > 1 && initial_members.iter().all(is_gone);
+        sometimes!(self.outcome, AllInitialMembersLeft, all_gone);
     }
 
     /// The machine that a client reaches at the address of `id`. Operators point the address of a removed member at a

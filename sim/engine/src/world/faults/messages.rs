@@ -34,7 +34,7 @@ impl World {
             && self.outcome.counters.get(Counter::StatesMiscounted) > 0
     }
 
-    /// Replaces the state hash in a message of a member with the `Miscount` fault.
+    /// Corrupts the state hash in a message if its sender has the `Miscount` fault.
     pub(in crate::world) fn miscount(&self, node: NodeId, message: &mut PeerMessage) {
         if self.processes[usize::from(node.0)].impairment.miscounts
             && let PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } = message

@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Returns whether the action had an effect.
+    /// Performs the action of a plan line. Returns whether it had an effect.
     fn perform_action(&mut self, line: usize, action: Action, it: Option<NodeId>) -> bool {
         let target = match action.target().map(|target| self.resolve(target, it)) {
             Some(None) => return false,
@@ -140,12 +140,12 @@ impl World {
         let occurrence = Occurrence { target, ..occurrence };
         self.disturb_target(occurrence);
         let Some(fault) = behaviour(action) else { return false };
-        let changed = fault.begin(self, occurrence);
-        if changed {
+        let had_effect = fault.begin(self, occurrence);
+        if had_effect {
             let time = action.lasting().and_then(|lasting| lasting.time);
             self.schedule_after(time, Scheduled::Fault { occurrence, begins: false });
         }
-        changed
+        had_effect
     }
 
     /// Ends a fault, or begins it again. In the liveness phase, this does nothing, so members that are not stable keep
@@ -179,7 +179,7 @@ impl World {
         }
     }
 
-    /// Describes a fault of a member, or its end, if the run is traced.
+    /// If the run is traced, describes the beginning or the end of a member's fault.
     pub(super) fn describe(&mut self, node: NodeId, text: impl FnOnce() -> FaultText) {
         if self.listener.is_some() {
             self.trace(TraceEvent::Fault { node, text: text() });

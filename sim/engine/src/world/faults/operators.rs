@@ -28,7 +28,7 @@ impl Fault for Inspect {
             return false;
         }
         world.outcome.counters.count(Counter::Inspections);
-        for request in inspection_requests().into_iter().chain(world.answered_writes()) {
+        for request in inspection_requests().into_iter().chain(world.duplicate_writes()) {
             world.send_operator_request(occurrence.node(), request);
         }
         world.begin_backup(occurrence.node());
@@ -40,7 +40,7 @@ impl Fault for Inspect {
 fn inspection_requests() -> Vec<ClientRequest> {
     // Sessions are registered at index 1 or later, so this id is unused.
     let session = SessionId { index: Index::ZERO, position: 0 };
-    let long = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
+    let long_key_read = iosdb_store::encode(&[Operation::get(&LONG_KEY)]).expect("it has an operation");
     vec![
         ClientRequest::new(1, Body::Hello),
         ClientRequest::new(2, Admin::Status),
@@ -50,7 +50,7 @@ fn inspection_requests() -> Vec<ClientRequest> {
         ClientRequest::new(5, Body::KeepAlive { session }),
         ClientRequest::new(6, Body::Close { session }),
         ClientRequest::new(7, Body::Read { mode: ReadMode::Leader, payload: Bytes::from_static(b"nonsense") }),
-        ClientRequest::new(8, Body::Read { mode: ReadMode::Leader, payload: long }),
+        ClientRequest::new(8, Body::Read { mode: ReadMode::Leader, payload: long_key_read }),
     ]
 }
 
@@ -68,8 +68,8 @@ impl World {
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }
 
-    /// Records the outcome of a transfer. Also checks that no read of the operator gets a result, because all of those
-    /// reads are invalid.
+    /// Records the outcome of a transfer. Also checks that none of the operator's reads gets a result, because they are
+    /// all invalid.
     pub(in crate::world) fn on_operator_response(&mut self, node: NodeId, response: &ClientResponse) {
         let mark = match response {
             // A service other than the store might accept this payload.
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Builds duplicates of the first and the last answered write. They must get the same answer again, or be refused.
-    fn answered_writes(&self) -> Vec<ClientRequest> {
+    fn duplicate_writes(&self) -> Vec<ClientRequest> {
         let operations = self.history.operations().iter();
         let answered =
             |operation: &iosdb_checker::history::Operation| matches!(operation.outcome, Outcome::Done { .. });

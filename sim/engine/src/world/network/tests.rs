@@ -38,7 +38,7 @@ fn delivery_is_independent_of_other_messages() {
     }
     assert!(all.iter().any(Vec::is_empty) && all.iter().any(|times| times.len() == 2));
     let again: Vec<_> = (0..50).map(|index| send(&mut one, 0, (0, 1), index)).collect();
-    assert_ne!(all, again, "a second attempt is decided anew");
+    assert_ne!(all, again, "a resent message gets a new random fate");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn overlapping_blocks_end_independently() {
     network.block(second, &[(2, 0), (0, 2), (2, 1), (1, 2), (2, 3), (3, 2)], false);
     network.unblock(first);
     assert_eq!((network.is_blocked(0, 1), network.is_blocked(0, 2)), (false, true));
-    assert!(network.is_blocked(3, 2), "the client as well");
+    assert!(network.is_blocked(3, 2), "the client's link is blocked too");
     assert!(send(&mut network, 0, (0, 2), 1).is_empty());
     network.heal_permanently([NodeId(0), NodeId(2)].into_iter().collect());
     assert!(!network.is_blocked(0, 2));
@@ -105,12 +105,12 @@ fn messages_without_priority_are_delayed_and_priorities_change() {
     scenario.order = Order::Priorities { by: RankedBy::Links, step };
     let first = delays(&scenario, 1);
     assert!(first[..6].iter().all(|delay| delay % 100 == 1 && *delay <= 301), "{first:?}");
-    assert!(first[..6].iter().any(|delay| *delay > 1) && first[6] < 10, "{first:?}: clients have none");
+    assert!(first[..6].iter().any(|delay| *delay > 1) && first[6] < 10, "{first:?}: client links have no priority");
     assert_ne!(first, delays(&scenario, 2));
     scenario.order = Order::Priorities { by: RankedBy::Nodes, step };
     for rankings in 1..4 {
         let [a, b, c, d, e, f, _] = delays(&scenario, rankings);
-        assert_eq!((a, c, e), (b, d, f), "a sender's links are equal");
+        assert_eq!((a, c, e), (b, d, f), "all links of a sender have the same delay");
     }
     scenario.order = Order::SlowLink { from: NodeId(1), to: NodeId(2), by: step };
     assert_eq!(delays(&scenario, 1)[..6], [1, 1, 1, 101, 1, 1]);

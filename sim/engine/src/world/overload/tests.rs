@@ -19,13 +19,13 @@ fn violated_oracle(world: &World) -> Option<Oracle> {
     world.outcome.violation.as_ref().map(|violation| violation.oracle)
 }
 
-/// Lets time pass while the members do nothing. `each` runs before each sample.
-fn advance_idle(world: &mut World, timeouts: u64, mut each: impl FnMut(&mut World)) {
+/// Lets time pass while the members do nothing. `before_sample` runs before each sample.
+fn advance_idle(world: &mut World, timeouts: u64, mut before_sample: impl FnMut(&mut World)) {
     for _ in 0..timeouts * SAMPLES {
         let next = world.now() + Span(world.timeouts(1).0 / SAMPLES);
         while world.queue.take(next).is_some() {}
         world.queue.skip_to(next);
-        each(world);
+        before_sample(world);
         world.check_overload();
     }
 }
@@ -75,20 +75,20 @@ fn service_must_resume_within_a_bound_that_grows_with_the_backlog() {
 
 #[test]
 fn detects_duplicate_logging_and_excessive_resends() {
-    let after = |times: &[u64]| {
+    let verdict_after = |times: &[u64]| {
         let mut world = loaded();
         times.iter().for_each(|time| world.check_traffic(N0, N1, &accept(*time)));
         violated_oracle(&world)
     };
-    assert_eq!(after(&[1, 1]), None);
-    assert_eq!(after(&[1, 2]), Some(Oracle::Amplification));
-    assert_eq!(after(&[1; 6]), Some(Oracle::Amplification));
+    assert_eq!(verdict_after(&[1, 1]), None);
+    assert_eq!(verdict_after(&[1, 2]), Some(Oracle::Amplification));
+    assert_eq!(verdict_after(&[1; 6]), Some(Oracle::Amplification));
 }
 
 #[test]
 fn a_send_buffer_must_not_overflow() {
     let mut world = loaded();
-    let empty = world.depart((0, 1), 60_000).unwrap();
-    assert_eq!((empty.since(world.now()).0 / 10_000_000, violated_oracle(&world)), (60, None));
+    let drained_at = world.depart((0, 1), 60_000).unwrap();
+    assert_eq!((drained_at.since(world.now()).0 / 10_000_000, violated_oracle(&world)), (60, None));
     assert_eq!((world.depart((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
 }
