@@ -80,6 +80,11 @@ fn scenario_text() {
     replay("scenario_text");
 }
 
+#[test]
+fn snapshot_stream() {
+    replay("snapshot_stream");
+}
+
 /// The samples of some targets depend on the behaviour of nodes, so a committed sample can differ from the currently
 /// generated one.
 #[test]
