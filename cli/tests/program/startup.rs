@@ -46,8 +46,11 @@ fn log_counts_the_lines_dropped_during_backpressure() {
     assert_eq!(cluster.ios(&["put", "still", "here"]), "OK\n");
     let mut load = Command::new(IOS);
     clean(&mut load);
-    load.args(["bench", "run", "--clients", "8", "--seconds", "3", "--endpoints", &endpoint]);
-    assert!(load.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
+    load.args(["bench", "run", "--clients", "8", "--seconds", "1", "--endpoints", &endpoint]);
+    // Each index logs about 2 KB, and the buffer holds 1 MiB. A busy machine needs more rounds to fill it.
+    while cluster.status(0).is_none_or(|status| status.applied.0 < 1500) {
+        assert!(load.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success());
+    }
     let log_reader = std::thread::spawn(move || {
         let mut log = String::new();
         reader.read_to_string(&mut log).map(|_| log)
