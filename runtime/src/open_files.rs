@@ -52,7 +52,7 @@ pub fn raise_file_limit(wanted: u64) -> Option<u64> {
 
 fn connections_within(limits: ClientLimits, open_files: u64) -> usize {
     let shortfall = usize::try_from(needed(limits).saturating_sub(open_files)).unwrap_or(usize::MAX);
-    // Allow at least one connection, so that an operator can ask what is wrong.
+    // Allow at least one connection, so that an operator can run `ios doctor`.
     limits.connections.saturating_sub(shortfall).max(1)
 }
 

@@ -13,7 +13,7 @@ use iosdb_server::{DirectoryError, ServerError};
 /// The timeout per member while searching for a member that is running.
 const STATUS_TIMEOUT: Span = Span::millis(250);
 
-/// What is left in a member's data directory.
+/// The remaining contents of a member's data directory.
 #[derive(Clone, Copy)]
 enum Leftovers {
     Nothing,

@@ -18,7 +18,7 @@
 //!
 //! A snapshot does not contain its batches, so a leader cannot tell whether they are its own proposals. It stops
 //! leading before it learns anything from a snapshot (H1), and accepts a snapshot only after a proposal in that range
-//! has timed out. For a candidate, installing is one more way to learn what is committed. A member that promises no
+//! has timed out. For a candidate, installing is one more way to learn the commit index. A member that promises no
 //! longer reports what it accepted up to its compaction point, so the candidate must learn every committed index up to
 //! that point (H6).
 //!

@@ -112,7 +112,7 @@ fn missing_file(folder: &Folder, health: &DiskHealth) -> Option<String> {
     })
 }
 
-/// If the directory is gone, describes what is at its path now.
+/// If the directory is gone, describes the current state of its path.
 fn find_replacement(path: &Path, handle: &File) -> Option<String> {
     // A rename between the two checks would look like a loss, so the checks must fail three times in a row.
     let is_lost = || !leads_to(path, handle) && current_path(handle).is_some_and(|path| !leads_to(&path, handle));

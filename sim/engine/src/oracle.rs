@@ -153,7 +153,7 @@ pub struct Violation {
     pub oracle: Oracle,
     /// The simulated time at which it was detected.
     pub time: Time,
-    /// One sentence that states what was observed, and which fact it contradicts.
+    /// One sentence with the observation and the fact that it contradicts.
     pub text: String,
 }
 

@@ -7,7 +7,7 @@
 //! as JSON without any `<`, and the script only ever sets text.
 //!
 //! The size of a page is limited. If a run does not fit, its beginning is left out, because any violation is at the
-//! end. The page then says what is missing.
+//! end. The page then names the omitted part.
 
 pub mod model;
 

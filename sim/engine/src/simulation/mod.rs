@@ -45,7 +45,7 @@ pub struct Exploration {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Broken {
     pub oracle: Oracle,
-    /// What was observed, and which fact it contradicts.
+    /// The observation, and the fact that it contradicts.
     pub text: String,
     /// The shortest list of steps that leads to the violation.
     pub trail: Box<Trail>,

@@ -2,7 +2,7 @@
 //!
 //! Simulated time jumps from item to item. Cancelling is lazy: the payload leaves the slab at once, while its key stays
 //! in the heap and is skipped when it reaches the top. Items due at the same instant come out in the order of their
-//! [`Class`], then in the order of insertion, so a run depends only on what was inserted and when.
+//! [`Class`], then in the order of insertion, so a run depends only on the events and their order.
 
 use iosdb_core::Time;
 use std::{cmp::Reverse, collections::BinaryHeap};
